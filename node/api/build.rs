@@ -19,7 +19,9 @@ fn main() -> io::Result<()> {
     let mut files = Vec::new();
     collect_files(&dist, &mut files)?;
     files.sort();
-    // The page and the elements both link to the encryption module, which is embedded only once.
+    // The builds of the web page and of the custom elements both contain a link to the same
+    // encryption module. Index the files by canonical path, so that the module is embedded only
+    // once.
     let mut indexes = BTreeMap::new();
     let (mut contents, mut list) = (String::new(), String::new());
     for file in files {

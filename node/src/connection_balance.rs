@@ -1,13 +1,14 @@
-//! Evens out the client connections of the nodes.
+//! Balances the client connections across the nodes.
 //!
 //! A connection can last for days. When a killed node returns or a new one joins, the clients are
-//! all connected elsewhere, and have no reason to come. So a node with many connections regularly
-//! asks the others how many they have. If it has more than its share and another node has clearly
-//! fewer, it sends `GoAway` to a few of its clients, with the address of that node first.
+//! all connected elsewhere, and have no reason to move to it. So a node with many connections
+//! regularly asks the others how many they have. If it has more than its share and another node has
+//! clearly fewer, it sends `GoAway` to a few of its clients, with that node's address listed first.
 //!
-//! Unlike in a drain, this is only a request: the node keeps serving a client that stays. And a
-//! client may follow it in vain, for example if a load balancer sends it back. The node therefore
-//! watches whether the other node catches up, and stops sending clients there if it does not.
+//! Unlike in a drain, this is only a request: the node keeps serving a client that stays. A client
+//! that follows the request may also fail to reach the other node, for example if a load balancer
+//! sends it back. The node therefore watches whether the other node's load actually rises, and
+//! stops sending clients there if it does not.
 //!
 //! [`Balancer`] decides, and [`run`] does the IO. See `docs/decisions/0104-connection-balance.md`.
 
@@ -27,11 +28,12 @@ use tokio::time::sleep;
 use crate::node_handle::NodeHandle;
 use crate::progress;
 
-/// The time between two decisions. The moves of one decision are spread over it.
+/// The length of a round, which is the time between two balancing decisions. The client moves of
+/// one decision are spread over the round.
 const ROUND: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node must have run before clients are sent to it, in case it fails again at once. It
-/// is longer than a round, so the other nodes notice every restart.
+/// How long a node must have been running before clients are sent to it, in case it fails again at
+/// once. This is longer than a round, so the other nodes notice every restart.
 const WARM_UP: Duration = Duration::from_secs(30);
 /// A node with at most this many connections keeps them all, since they are no burden.
 const CONNECTIONS_MIN: u64 = 100;
@@ -41,15 +43,20 @@ const UNDERLOADED_PERCENT: u64 = 85;
 const FULL_PERCENT: u64 = 90;
 /// In one round, a node moves at most this percentage of its connections.
 const MOVED_PERCENT_MAX: u64 = 2;
-/// In one round, a node moves at most its excess divided by this. All nodes decide at the same
-/// time, and together they must not send a node more than it lacks.
+/// In one round, a node moves at most its number of excess connections divided by this value.
+///
+/// All overloaded nodes decide at the same time. If each moved its whole excess, together they
+/// could send an underloaded node more clients than it lacks.
 const EXCESS_DIVISOR: u64 = 5;
-/// A node that is sent clients must gain this many percent of this node's load...
+/// When this node sends clients to another node, that node's load must rise within
+/// `PROGRESS_ROUNDS_MAX` rounds by at least this percentage of this node's load.
 const PROGRESS_PERCENT_MIN: u64 = 2;
-/// ...within this many rounds, or it is sent no more.
+/// If a node has not gained `PROGRESS_PERCENT_MIN` within this many rounds, no more clients are
+/// sent to it.
 const PROGRESS_ROUNDS_MAX: u32 = 12;
 
-/// Asks for a node's number of connections. It answers `None` if it takes no part in balancing now.
+/// Asks a node for its number of connections. The node answers `None` if it currently takes no part
+/// in balancing.
 #[derive(Serialize, Deserialize)]
 struct ConnectionCountRequest {}
 
@@ -58,7 +65,8 @@ impl PeerRequest for ConnectionCountRequest {
     type Response = Option<u64>;
 }
 
-/// A node's connections, and the weight to which they should be proportional.
+/// A node's number of connections, and its weight. In a balanced cluster, connections are
+/// proportional to weights.
 #[derive(Clone, Copy, Debug)]
 struct Load {
     connections: u64,
@@ -74,10 +82,10 @@ impl Load {
     }
 }
 
-/// How well sending clients to one node works.
+/// Tracks whether the clients that are sent to one node actually raise its load.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
-    /// Its load when it last gained noticeably, as a percentage of this node's.
+    /// That node's load when it last rose noticeably, as a percentage of this node's load.
     percent: u64,
     /// The rounds since then in which clients were moved.
     rounds: u32,
@@ -86,8 +94,11 @@ struct Progress {
 /// Decides how many clients this node sends to which other nodes.
 #[derive(Default)]
 struct Balancer {
-    /// The underloaded nodes. An entry ends when its node catches up or stops taking part, so a
-    /// node that clients did not reach gets another chance after a restart.
+    /// The underloaded nodes.
+    ///
+    /// An entry is removed when its node catches up or stops taking part in balancing, as during a
+    /// restart. If this node gave up on sending clients there, it therefore tries again after that
+    /// restart.
     underloaded: BTreeMap<NodeId, Progress>,
 }
 
@@ -135,8 +146,10 @@ impl Balancer {
     }
 }
 
-/// Answers the other nodes' questions from now on. The node asks for no clients unless `is_enabled`,
-/// or if it has nearly `connections_max`.
+/// Answers the connection count requests of other nodes from now on.
+///
+/// This node offers to take clients from other nodes only if `is_enabled` is set, and only until it
+/// has nearly `connections_max` connections.
 pub(crate) fn register_requests(node: &NodeHandle, is_enabled: bool, connections_max: usize) {
     let this = node.clone();
     let full = (connections_max as u64).saturating_mul(FULL_PERCENT) / 100;
@@ -164,10 +177,12 @@ pub(crate) async fn run(node: NodeHandle, sessions: Sessions) {
     }
 }
 
-/// Returns the client address of the destination of each client that should move in this round.
+/// Returns one address for each client that should move in this round: the client-facing address of
+/// the node that it should move to.
 async fn plan_moves(node: &NodeHandle, balancer: &mut Balancer) -> Vec<String> {
     let connections = node.session_count() as u64;
-    // A node that drains or cannot serve sends all of its clients away already.
+    // A node that is draining or cannot serve does no balancing, because it is already sending all
+    // of its clients away.
     let is_active = |config: &ClusterConfig| {
         connections > CONNECTIONS_MIN
             && config.level() >= FeatureLevel::THIRD
@@ -206,7 +221,8 @@ mod tests {
 
     const ROUNDS_PER_HOUR: usize = 360;
 
-    /// Nodes whose balancers all decide at the same time, from the same figures.
+    /// Simulated nodes whose balancers all decide at the same time, from the same connection
+    /// counts.
     struct Nodes {
         loads: Vec<Load>,
         balancers: Vec<Balancer>,
@@ -218,8 +234,10 @@ mod tests {
             Nodes { loads, balancers: connections.iter().map(|_| Balancer::default()).collect() }
         }
 
-        /// Returns the number of moves. `route` gets a client's node and the node that it was sent
-        /// to, and returns where it arrives.
+        /// Runs `rounds` rounds, and returns the number of moves.
+        ///
+        /// `route` is called for each move with the client's current node and the node that it was
+        /// sent to. It returns the node at which the client actually arrives.
         fn run(&mut self, rounds: usize, mut route: impl FnMut(usize, usize) -> usize) -> usize {
             let mut moved = 0;
             for _ in 0..rounds {

@@ -77,10 +77,11 @@ pub struct Environment {
     /// Settings of the sessions' mailboxes, or `None` for the production defaults. Small mailboxes
     /// make sessions catch up from history more often.
     pub mailboxes: Option<MailboxConfig>,
-    /// How long replicas keep events for the remote event stream, or `None` for the production default. With
-    /// a short time, a brief partition causes a gap.
+    /// How long replicas keep events for the remote event stream, or `None` for the production
+    /// default. With a short time, even a brief partition makes a node miss events.
     pub remote_events_retention: Option<Duration>,
-    /// When conversation lists rely on their summaries. Low values make a short run do so.
+    /// The limits at which entries of conversation lists become dormant. With low values, entries
+    /// become dormant even in a short simulation.
     pub inbox: DormancyLimits,
     /// The schedule of replica comparisons.
     pub digest_schedule: DigestSchedule,
@@ -88,9 +89,9 @@ pub struct Environment {
 
 /// What [`EmbeddedNode::serve_http`] needs besides the [`Environment`].
 pub struct HttpEnvironment {
-    /// Takes the place of the plain HTTP port.
+    /// The in-memory listener that replaces the plain HTTP port.
     pub clients: MemoryListener,
-    /// Takes the place of the operations port.
+    /// The in-memory listener that replaces the operations port.
     pub operations: MemoryListener,
     /// The store for the search index.
     pub search_index: BlobStore,
@@ -184,7 +185,8 @@ impl EmbeddedNode {
         Ok(Self { running, raft, view, peer_server })
     }
 
-    /// Returns what identifies the embedded node with this id, in place of a key.
+    /// Returns a stand-in fingerprint for the embedded node with this id. An embedded node has no
+    /// key from which a real one could be computed.
     #[must_use]
     pub fn fingerprint(node: NodeId) -> cluster_config::Fingerprint {
         identity::sha256_fingerprint(&node.0.to_be_bytes())
@@ -318,7 +320,8 @@ impl NodeView {
         })
     }
 
-    /// Proposes to accept `token` as an API key that may read the event feed; see [`Self::propose`].
+    /// Proposes to accept `token` as an API key that may read the event feed. See
+    /// [`Self::propose`].
     pub fn add_api_key(&self, token: &str) -> BoxFuture<'static, Option<ClusterOutcome>> {
         self.propose(&Command::AddApiKey(cluster_config::ApiKey {
             name: "host".to_owned(),
@@ -473,7 +476,8 @@ impl NodeView {
         Ok(row.and_then(|row| state::decode_applied(&row).ok()?.position))
     }
 
-    /// Names the kinds of rows that this node's tables have of a shard with these slots.
+    /// Returns the names of the kinds of rows that this node's tables hold for a shard with these
+    /// slots.
     ///
     /// # Errors
     /// If the tables cannot be read.

@@ -1,8 +1,9 @@
 //! The Synod server, assembled from the crates in `node/`.
 //!
 //! Each subsystem is a crate that knows only those below it; `ARCHITECTURE.md` lists them. This
-//! crate knows them all: it builds them, passes each its handles, and owns their long-running
-//! tasks. It defines neither the semantics of messages (`chat` does) nor consensus (`raft` does).
+//! crate depends on all of them. It constructs each subsystem, gives it the handles that it needs,
+//! and owns its long-running tasks. It defines neither the semantics of messages (`chat` does) nor
+//! consensus (`raft` does).
 //!
 //! # The life of a node
 //!

@@ -72,14 +72,15 @@ pub(crate) struct NodeHandle {
     pub(crate) has_acme_names: bool,
     /// Whether the node accepts clients.
     pub(crate) serving_state: Arc<watch::Sender<ServingState>>,
-    /// Why the node sends its clients away, while it cannot serve them.
+    /// Set while the node cannot serve its clients and redirects them to other nodes. Holds the
+    /// reason.
     pub(crate) obstacle: watch::Sender<Option<Obstacle>>,
     pub(crate) started_at: Instant,
-    /// The machine's own wall clock, not corrected by those of its peers.
+    /// The machine's own wall clock, without the correction that is derived from its peers' clocks.
     pub(crate) local_clock: Arc<dyn Clock>,
     /// Users that may need a push notification.
     pub(crate) push_hints: PushHints,
-    /// How far the events of each shard have reached this node's sessions.
+    /// For each shard, how far its events have been passed on to this node's sessions.
     pub(crate) remote_events: RemoteEvents,
     /// The recent events of this node's replicas, for the remote event streams of other nodes.
     pub(crate) event_buffer: EventBuffer,
@@ -96,7 +97,7 @@ pub(crate) struct NodeHandle {
     pub(crate) no_ops: NoOps,
     /// Conversations whose next expiry may have changed.
     pub(crate) retention_hints: RetentionHints,
-    /// When conversation lists rely on their summaries.
+    /// The limits at which entries of conversation lists become dormant.
     pub(crate) inbox: DormancyLimits,
     /// The backup service. Set once the node has joined.
     pub(crate) backups: Arc<OnceLock<BackupService>>,
@@ -108,13 +109,14 @@ pub(crate) struct NodeHandle {
     pub(crate) digests: DigestService,
     /// Stage timestamps of the messages that passed through this node.
     pub(crate) trace: MessageTracer,
-    /// Recent round trips to the other nodes.
+    /// Recently measured round-trip times to the other nodes.
     pub(crate) round_trips: RoundTrips,
-    /// What the replicas of the shards that this node does not serve last reported.
+    /// The latest status reports from the replicas of the shards that this node does not serve.
     pub(crate) remote_reports: RemoteReports,
     /// Whether this node's groups have caught up since it started.
     pub(crate) caught_up: Arc<AtomicBool>,
-    /// Whether a starting node need not wait for the nodes that it does not reach.
+    /// Whether this node may report itself as ready after starting, even though it cannot reach
+    /// some of the other nodes.
     pub(crate) excuses_missing_peers: Arc<AtomicBool>,
 }
 
@@ -219,7 +221,8 @@ impl AdminBackend for NodeHandle {
         let waits_for_peers =
             self.has_reachable_peer() && !self.excuses_missing_peers.load(Ordering::Relaxed);
         let is_missing = |id: NodeId| id != self.id && !self.peers.is_alive(id.0);
-        // A group without a quorum cannot change its voters, so there is nothing to wait for.
+        // Do not wait for a group without a quorum to replace its voter, because such a group
+        // cannot change its voters.
         let can_move = |group: GroupId| {
             let voters = config.replicas(group);
             voters.iter().filter(|voter| !is_missing(**voter)).count() * 2 > voters.len()
@@ -379,8 +382,8 @@ impl NodeHandle {
         self.cluster.get()?.borrow().clone()
     }
 
-    /// Describes the ACME certificate, if this node is configured to have one. One that was never
-    /// issued is reported as expired, so that the operator hears of it.
+    /// Describes the ACME certificate, if this node is configured to have one. A certificate that
+    /// was never issued is reported as expired, so that the operator notices.
     fn public_certificate_expiry(&self) -> Option<CertificateExpiry> {
         let config = self.cluster_config().filter(|_| self.has_acme_names)?;
         let issued = config.acme.certificate.as_ref();
@@ -401,7 +404,8 @@ impl NodeHandle {
         let mut groups = self.raft.groups();
         if let Some(config) = self.cluster_config() {
             let voting = config.voting_groups(self.id);
-            // A group that a split has just created is not among the shards yet.
+            // Keep a group that the config does not list as a shard. A split may have just created
+            // it.
             groups.retain(|group| !config.shards.contains_key(group) || voting.contains(group));
         }
         groups.into_iter().filter_map(|id| self.raft.group(id)).collect()

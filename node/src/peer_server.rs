@@ -66,8 +66,10 @@ impl PeerHandler for PeerServer {
     }
 }
 
-/// Returns the span of a request from another node. Raft messages and forwarded commands have none:
-/// they are on the path of every message, and their sender reports a failure.
+/// Returns the tracing span of a request from another node.
+///
+/// Raft messages and forwarded commands get no span: they are on the path of every chat message,
+/// and the sending node already reports their failures.
 fn request_span(route: &str, from: NodeId) -> Span {
     tracing::error_span!("rpc", route, from = from.0, shard = Empty, peer = Empty)
 }

@@ -1,15 +1,18 @@
-//! Decides whether this node should lead groups and keep its clients, from what it can and cannot do.
+//! Decides whether this node is healthy enough to lead groups and keep its clients.
 //!
-//! A node that half works looks fine to itself, so it compares its [`Impairments`] with that of its
-//! peers. It asks them only while something is wrong here.
+//! A node that only partly works cannot tell on its own whether other nodes are doing better, so it
+//! compares its [`Impairments`] with those of its peers. It asks the peers only while it has an
+//! impairment itself.
 //!
-//! * If a peer reaches more nodes, this node gives up its leaderships. After one link is cut, the
-//!   groups are thus led by nodes that both ends reach.
-//! * If a peer serves more groups, this node fails its readiness check and sends its clients there.
-//!   It does the same if it is cut off from the majority and so cannot know.
-//! * A starting node is not ready while a peer reaches more nodes. Those may not have found its new
-//!   address yet, and would lose their quorum if a rolling restart went on.
-//! * If no peer does better, it keeps its clients: moving them would only add load.
+//! * If a peer reaches more nodes, this node gives up its leaderships. So after the link between
+//!   two nodes is cut, the groups are led by nodes that both of them can reach.
+//! * If a peer can serve more groups, this node fails its readiness check and sends its clients
+//!   there. It does the same if it is cut off from the majority, and so cannot compare itself with
+//!   its peers.
+//! * A starting node is not ready while a peer reaches more nodes than it does. The nodes that it
+//!   does not reach may not have found its new address yet. If it reported ready, a rolling restart
+//!   would go on to the next node, and they would lose their quorum.
+//! * If no peer does better, this node keeps its clients: moving them would only add load.
 //!
 //! See `docs/decisions/0080-health-is-progress.md`.
 
@@ -34,16 +37,19 @@ use crate::node_handle::NodeHandle;
 
 /// The pause between two checks, and how long a peer may take to answer one.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a peer must reach more nodes before leaderships move. Nodes notice a death at slightly
-/// different times.
+/// How long a peer must reach more nodes than this one before leaderships move. The delay is needed
+/// because nodes notice another node's failure at slightly different times.
 const PARTITIONED_AFTER: Duration = Duration::from_millis(400);
-/// How long an obstacle must last before clients are sent away. Longer than an election, and than
-/// the transfer of leaderships after a link is cut.
+/// How long an `Obstacle` must last before clients are redirected. It is longer than an election,
+/// and longer than the transfer of leaderships after a link is cut.
 const SEND_AWAY_AFTER: Duration = Duration::from_secs(2);
-/// The period over which those clients are asked to move. They are not served meanwhile.
+/// The period over which clients are asked to move when an `Obstacle` makes this node redirect
+/// them. They are not served meanwhile.
 const SEND_AWAY_PERIOD: Duration = Duration::from_secs(1);
-/// How long a starting node waits for nodes that only its peers reach. Longer than DNS answers are
-/// usually cached. After that the link counts as cut, and the node takes its share of the clients.
+/// How long a starting node waits for a connection to nodes that its peers reach but it does not.
+///
+/// This is longer than DNS answers are usually cached. After this time, the node treats the link as
+/// cut, and accepts its share of the clients anyway.
 const MISSING_PEER_WAIT: Duration = Duration::from_secs(120);
 
 /// What one node cannot do at the moment.
@@ -51,7 +57,7 @@ const MISSING_PEER_WAIT: Duration = Duration::from_secs(120);
 struct Impairments {
     /// The members of the cluster that it cannot reach.
     unreachable_nodes: usize,
-    /// The groups on which it cannot serve a send or a read.
+    /// The number of groups on which the node cannot serve a send or a read.
     unserved_groups: usize,
     /// Whether it is drained, or has not finished starting.
     refuses_clients: bool,
@@ -65,7 +71,8 @@ impl PeerRequest for ImpairmentsRequest {
     type Response = Impairments;
 }
 
-/// Why a node sends its clients away although nobody has drained it.
+/// The reason for which a node redirects its clients to other nodes, although no operator has
+/// drained it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Obstacle {
     Isolated,
@@ -100,7 +107,7 @@ impl HeldFor {
     }
 }
 
-/// Answers the other nodes' questions from now on.
+/// Answers other nodes' requests for this node's impairments from now on.
 pub(crate) fn register_requests(node: &NodeHandle) {
     let this = node.clone();
     node.handlers.register(move |_from, _: ImpairmentsRequest| ready(measure(&this)));
@@ -130,7 +137,7 @@ pub(crate) async fn monitor(
         let is_lasting = obstructed.check(obstacle.is_some(), SEND_AWAY_AFTER);
         let obstacle = obstacle.filter(|_| is_lasting);
         set_obstacle(&node, obstacle);
-        // A shutdown sets a period of its own.
+        // While the node is stopping, leave `drain_period` alone, because the shutdown sets it.
         if node.serving_state() != ServingState::Stopping {
             let period = obstacle.map(|_| SEND_AWAY_PERIOD);
             let period = period.or_else(|| is_drained(&node).then_some(DRAIN_PERIOD));
@@ -154,7 +161,8 @@ fn measure(node: &NodeHandle) -> Impairments {
         let status = node.raft.group(GroupId(**group)).map(|group| group.status());
         status.is_some_and(|status| {
             let is_stalled = status.is_stalled || status.stalled_voters.contains(&node.id);
-            // A follower forgets a leader that it does not hear, so one that it knows is reachable.
+            // A follower forgets a leader that it stops hearing from, so a known leader is also
+            // reachable.
             status.leader.is_some() && !is_stalled && status.has_quorum(is_reachable)
         })
     };
@@ -191,7 +199,8 @@ fn find_obstacle(node: &NodeHandle, own: Impairments, peers: &[Impairments]) -> 
     if own.unserved_groups == 0 || planted::bug(planted::Bug::StalledNodeKeepsClients) {
         return None;
     }
-    // The metadata group's voters stand for the cluster: without them, the node's lease runs out.
+    // This node counts as cut off from the cluster if it cannot reach a majority of the metadata
+    // group's voters. Without that majority, its membership lease expires.
     let voters = node.raft.group(GroupId::META)?.status().voters;
     let reachable = voters.iter().filter(|id| **id == node.id || node.peers.is_alive(id.0));
     if reachable.count() * 2 <= voters.len() {
@@ -207,7 +216,8 @@ fn set_partitioned(node: &NodeHandle, is_partitioned: bool) {
     if !node.raft.set_partitioned(is_partitioned) {
         return;
     }
-    // Report it at once, so that a peer in the same position does not transfer its groups here.
+    // Report the new health at once, so that a peer with the same problem does not transfer its
+    // leaderships to this node.
     node.peers.set_health(local_health(&node.raft));
     if is_partitioned {
         tracing::warn!(

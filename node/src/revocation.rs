@@ -1,8 +1,10 @@
-//! Closes the connections whose sessions could have ended without this node hearing of it.
+//! Closes the connections whose sessions may have ended without this node being notified.
 //!
 //! The end of a session is an event of the user's shard. A node that is cut off from that shard
-//! misses it, and would go on serving the connection from the other shards. A shard that has no
-//! leader although all of its voters are reachable can end no session, so its users stay connected.
+//! misses the event, and would keep serving the connection from the other shards.
+//!
+//! A shard that has no leader, although all of its voters are reachable, is a different case. It
+//! cannot commit anything, so no session can end unnoticed, and its users stay connected.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,18 +20,23 @@ use crate::node_handle::NodeHandle;
 
 /// The time between two checks, which is also how long a read barrier may take.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long checks must fail before connections close: seven checks. An ended session must be closed
-/// within 5 s, and the failure detector needs another 0.4 s, or 2 s if one direction works.
+/// How long checks must keep failing before connections are closed. This amounts to seven checks.
+///
+/// An ended session must be closed within 5 s. Before the checks start to fail, the failure
+/// detector needs 0.4 s to notice the outage, or 2 s if the link still works in one direction. That
+/// time adds to this one.
 const CLOSE_AFTER: Duration = Duration::from_millis(3_400);
 
 /// Runs the checks. Never returns. Sends no requests unless a shard is out of reach.
 pub(crate) async fn disconnect_users_of_unreachable_shards(node: NodeHandle, router: Router) {
-    // For each shard, the first failed check, and whether its users have been disconnected since.
+    // For each shard, the time of the first failed check, and whether its users have been
+    // disconnected since.
     let mut failing_since = BTreeMap::<GroupId, (Instant, bool)>::new();
     loop {
         let started_at = Instant::now();
         let suspects = unreachable_shards(&node);
-        // A node that reaches one follower can still read through it.
+        // Confirm each suspect shard with a read barrier. If this node reaches even one of the
+        // shard's followers, it can still read the shard through that follower.
         let mut barriers = Vec::new();
         for (_, slots) in &suspects {
             barriers.push(timeout(CHECK_INTERVAL, router.read_barrier(slots.start)));
@@ -53,8 +60,11 @@ pub(crate) async fn disconnect_users_of_unreachable_shards(node: NodeHandle, rou
     }
 }
 
-/// Returns the shards that could commit without this node hearing of it, with their slots: most of
-/// their voters are unreachable, or one that may be the leader.
+/// Returns the shards that could commit entries without this node learning of them, with their
+/// slots.
+///
+/// That is the case if most of a shard's voters are unreachable, or if an unreachable voter may be
+/// the leader.
 fn unreachable_shards(node: &NodeHandle) -> Vec<(GroupId, Range<u16>)> {
     let Some(config) = node.cluster_config() else { return Vec::new() };
     let is_reachable = |other: raft::NodeId| other == node.id || node.peers.is_alive(other.0);

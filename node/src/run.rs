@@ -128,7 +128,8 @@ async fn run_once(
         Arc::new(clock.clone()),
     )?;
     let background = BackgroundRuntime::start();
-    // Opening deletes the files of the last run, even if search is now disabled.
+    // Open the index even if search is now disabled, because opening deletes the files of the
+    // previous run.
     let search = blocking(move || Search::open(opened.index)).await?;
     raft.add_known_nodes(known_peers.iter().map(|peer| NodeId(peer.node)));
     let stopping = CancellationToken::new();
@@ -161,7 +162,8 @@ async fn run_once(
         () = stop.cancelled() => Ok(()),
         reason = peers.wait_for_rejection() => handle_rejection(&running.config, reason),
     };
-    // An unsupported feature level is the root cause, whichever error surfaced first.
+    // If this build does not support the cluster's feature level, report that. It is the root
+    // cause, even if another error surfaced first.
     let unsupported_level = running.unsupported_level.get().cloned();
     let result = result.map_err(|error| unsupported_level.map_or(error, Error::UnsupportedLevel));
     if result.is_ok() {
@@ -171,7 +173,8 @@ async fn run_once(
     raft.shutdown().await;
     opened.journal.close();
     if result.is_ok() {
-        // Shortens the next start, and lets offline tools see every applied row.
+        // Flushing the tables shortens the next start, and lets offline tools see every applied
+        // row.
         let tables = Arc::clone(&running.tables);
         if let Err(error) = blocking(move || tables.flush()).await {
             tracing::warn!(%error, "cannot flush the tables; the next start replays the Raft log");
@@ -208,8 +211,8 @@ fn handle_rejection(config: &Config, reason: NodeRejection) -> Result<(), Error>
     Err(Error::Rejected { reason, advice })
 }
 
-/// Renews certificates that expired, or are about to, while the node was down. With expired
-/// certificates it could not reach any peer to get new ones.
+/// Renews certificates that expired while the node was down, or are about to expire. With expired
+/// certificates, the node could not connect to any peer to get new ones.
 fn renew_certificates(config: &Config, tables: &dyn Tables) -> Result<(), Error> {
     if let Some(cluster) = stored_cluster_config(tables)? {
         identity::renew_if_due(config, &cluster, SystemClock.now().0)?;
@@ -389,8 +392,8 @@ impl RunningNode {
         let boot::MetaGroupStart { cluster, configured: config_rx, bootstrapped } =
             boot::start_meta_group(&self.config, deps, unsupported, self.fingerprint).await?;
         let meta = MetaClient::new(id, raft, peers.clone(), config_rx.clone());
-        // Tasks that watch the cluster config end with the metadata group, whose failure is
-        // detected separately.
+        // A task that watches the cluster config ends when the metadata group does. That is not
+        // reported as a failure of the task, because a failure of the group is detected separately.
         self.tasks.spawn_finite("peers", peers.track_membership(id, config_rx, self.stop.clone()));
         let saving = peer_setup::save_peers(
             meta.clone(),
@@ -400,7 +403,8 @@ impl RunningNode {
         );
         self.tasks.spawn_finite("list of peers", self.tasks.until_stopped(saving));
         boot::register_identity(&meta, id, self.fingerprint).await?;
-        // From here on, readiness expects the groups that the cluster config assigns here.
+        // From here on, the readiness check expects this node to run the groups that the cluster
+        // config assigns to it.
         assert!(self.node.cluster.set(meta.watch_config()).is_ok(), "a node joins only once");
         let access = self.build_shard_access(&cluster, meta.watch_config());
         let lease = access.remote.lease().clone().renew(id, meta.clone());
@@ -511,7 +515,8 @@ impl RunningNode {
     ) -> Arc<dyn ShardListener> {
         let node = &self.node;
         let mut listeners: Vec<Box<dyn ShardListener>> = vec![
-            // First, so that it knows every change up to the index at which a query is admitted.
+            // `recent_changes` must come before the next listener, which admits queries up to the
+            // new log index. It then already knows every change that such a query can see.
             Box::new(node.recent_changes.clone()),
             Box::new(access.remote.local().clone()),
             delivery,
@@ -546,8 +551,10 @@ fn index_compaction(search: Search, rows: ShardReader) -> CompactIndex {
     })
 }
 
-/// Connects the membership controller to the asset service, which is set once clients are served.
-/// Until then, every node counts as needed.
+/// Connects the membership controller to the asset service.
+///
+/// The service is set only once the node serves clients. Until then, this adapter answers that
+/// assets still depend on whichever node it is asked about.
 struct ServedAssets(Arc<OnceLock<WeakAssetService>>);
 
 impl AssetInventory for ServedAssets {

@@ -58,7 +58,7 @@ impl SystemdNotifier {
     /// It runs on the same threads as the connections, so the watchdog notices if they hang.
     pub(crate) async fn run(self, address: std::net::SocketAddr, stop: CancellationToken) {
         self.send(&format!("READY=1\nSTATUS=Serving clients at {address}"));
-        // Twice per timeout, as sd_watchdog_enabled(3) recommends.
+        // Send two keep-alives per watchdog timeout, as sd_watchdog_enabled(3) recommends.
         let interval = self.watchdog.map(|watchdog| watchdog / 2);
         while let Some(interval) = interval {
             if stop.run_until_cancelled(tokio::time::sleep(interval)).await.is_none() {

@@ -1,6 +1,7 @@
 //! Compares the typed requests between nodes with their committed shapes in `peer_schema.txt`.
 //!
-//! The requests are those that a real node registers at startup, so no list must be kept.
+//! The test starts a real node and checks the requests that it registers, so there is no list of
+//! requests to maintain by hand.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
-//! Who makes a request. `Credential::verify` authenticates it before its body is read, and the
-//! extractors `Caller` and [`Backend`] decide whether that credential opens a route.
+//! Identifies and authorizes the caller of a request.
+//!
+//! `Credential::verify` authenticates the request before its body is read. The extractors `Caller`
+//! and [`Backend`] then decide whether that credential may use the route.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -20,9 +22,10 @@ use super::ApiState;
 use super::extract::{invalid_field, parse_user_id};
 use super::problems::{self, ApiError};
 
-/// The request header that names the user as whom an API key acts.
+/// The request header with which an API key names the user on whose behalf it acts.
 pub(crate) const USER_HEADER: &str = "Synod-User";
-/// The request header in which a client with an issuer's token names its device.
+/// The request header in which a client names its device, if it authenticates with a token from an
+/// external issuer.
 pub(crate) const DEVICE_HEADER: &str = "Synod-Device";
 /// Longest description in an audit record, in characters. Longer ones end in an ellipsis.
 const AUDIT_CHARS_MAX: usize = 1024;
@@ -38,7 +41,8 @@ pub(crate) enum Credential {
     ApiKey {
         token: String,
         key: ApiKey,
-        /// The user of `Synod-User`, once `Caller` has accepted that header.
+        /// The user named in the `Synod-User` header. It is set once the `Caller` extractor has
+        /// accepted that header.
         acts_as: OnceLock<Identity>,
     },
     Operator {
@@ -88,8 +92,8 @@ impl Credential {
         }
     }
 
-    /// Checks that the credential has not been revoked since it was verified. It may have expired,
-    /// because an upload can outlast an access token.
+    /// Checks that the credential has not been revoked since it was verified. Expiry is not
+    /// checked, because an upload can take longer than an access token is valid.
     ///
     /// # Errors
     /// The problem that a new request with this credential would get.
@@ -117,8 +121,10 @@ impl Credential {
     }
 }
 
-/// The user and device behind a valid bearer token whose session still exists, or the backend
-/// device of the user whom an API key names in `Synod-User`. The account is active.
+/// The caller of a user route. The user's account is active.
+///
+/// This is either the user and device of a valid bearer token whose session still exists, or the
+/// backend device of the user whom an API key names in `Synod-User`.
 pub(crate) struct Caller(pub(crate) Identity);
 
 impl FromRequestParts<Arc<ApiState>> for Caller {
@@ -178,8 +184,8 @@ pub struct Backend {
 }
 
 impl Backend {
-    /// Identifies the API key of a request to a user route that needs the scope `users`, for the
-    /// audit log.
+    /// Identifies the calling API key for the audit log, on a user route that needs the scope
+    /// `users`.
     pub(crate) async fn of_user_route(
         state: &ApiState,
         headers: &HeaderMap,
@@ -217,7 +223,8 @@ impl FromRequestParts<Arc<ApiState>> for Backend {
             _ if state.authenticator.verify_token(token, None).await.is_ok() => {
                 Err(refuse(ProblemCode::NotAllowed).into())
             }
-            // Unlike the operator API, these routes do not trust a stale list of operators.
+            // The token may be an operator's. The operator API accepts a stale list of operators
+            // for this check, but these routes do not.
             _ => {
                 let operator = state.api_keys.operator(token).await?;
                 Ok(Self { actor: operator.ok_or_else(|| refuse(ProblemCode::Unauthenticated))? })

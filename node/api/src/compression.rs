@@ -1,12 +1,14 @@
 //! Compresses large JSON responses with gzip.
 //!
-//! Only routes that are [marked](crate::route::Route::compressed) do. The size of a compressed response
-//! reveals how much of a secret in it an attacker has guessed (BREACH), so no route that returns a
-//! credential or a key may be marked.
+//! Only the responses of routes that are [marked](crate::route::Route::compressed) are compressed.
+//! If a response contains a secret, its compressed size reveals how much of the secret an attacker
+//! has guessed (the BREACH attack). So no route that returns a credential or a key may be marked.
 //!
-//! Nor may a route that mixes the content of several conversations. Suppose that Eve shares one group
-//! with Ann, and sees the sizes of Ann's traffic. She renames the group to a guess, and Ann's
-//! conversation list shrinks if the preview of any other conversation has the same word.
+//! A route that mixes the content of several conversations must not be marked either. Suppose that
+//! Eve shares one group with Ann, and sees the sizes of Ann's traffic. Eve wants to know whether a
+//! word appears in Ann's other conversations, so she renames the group to that word. If the preview
+//! of any other conversation contains the word, Ann's compressed conversation list gets smaller,
+//! which confirms Eve's guess.
 
 use std::io::Write as _;
 
@@ -22,10 +24,10 @@ use proto::{Problem, ProblemCode};
 use crate::problems::ApiError;
 use crate::web_app::accepts_gzip;
 
-/// A smaller response fits one packet anyway.
+/// Smaller responses are not compressed, because they fit in one packet anyway.
 const BYTES_MIN: u64 = 1200;
 
-/// Middleware for a route whose response is JSON in one piece.
+/// Compression middleware for a route whose response is JSON and is not streamed.
 pub(crate) async fn compress(request: Request, next: Next) -> Response {
     let is_accepted = accepts_gzip(request.headers());
     let (mut parts, body) = next.run(request).await.into_parts();

@@ -51,8 +51,11 @@ pub(crate) type BodyChunks = BoxStream<'static, Result<Bytes, Problem>>;
 #[error("{}", .0.detail)]
 pub(crate) struct BodyError(pub(crate) Problem);
 
-/// Streams `body`. A body that breaks off or stalls ends with an `invalid_request` problem, and one
-/// that exceeds a limit or outlasts its credential with the problem for that.
+/// Streams `body`.
+///
+/// If the body breaks off or stalls, the stream ends with an `invalid_request` problem. If it
+/// exceeds a limit, or its credential stops being valid while it is read, the stream ends with the
+/// corresponding problem.
 pub(crate) fn body_chunks(body: Body) -> BodyChunks {
     let to_problem = |error: axum::Error| {
         let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
@@ -79,7 +82,8 @@ pub(crate) async fn read_body(body: Body, bytes_max: usize) -> Result<Vec<u8>, P
     read_body_into(body, bytes_max, &mut bytes).await.map(|()| bytes)
 }
 
-/// Chunks are copied, because each may keep a much larger buffer of its connection allocated.
+/// Reads the body into `bytes`. The chunks are copied, because keeping a chunk may keep a much
+/// larger connection buffer allocated.
 async fn read_body_into(body: Body, bytes_max: usize, bytes: &mut Vec<u8>) -> Result<(), Problem> {
     let mut chunks = body_chunks(body);
     while let Some(chunk) = chunks.try_next().await? {
@@ -97,16 +101,18 @@ fn not_an_object(subject: &str) -> Problem {
     Problem::new(ProblemCode::InvalidRequest, format!("{subject} must be a JSON object"))
 }
 
-/// A JSON object body whose type depends on one of its fields. Otherwise use [`ApiJson`].
+/// A request body as an untyped JSON object. Use it if the body's type depends on one of its
+/// fields, and use [`ApiJson`] otherwise.
 #[derive(Debug)]
 pub(crate) struct JsonObject(Map<String, Value>);
 
 impl JsonObject {
-    /// Parses `text`, which errors call `subject`.
+    /// Parses `text` as a JSON object. Error messages refer to the text as `subject`.
     pub(crate) fn from_slice(subject: &str, text: &[u8]) -> Result<Self, Problem> {
         match proto::json::parse(text) {
             Ok(Value::Object(mut fields)) => {
-                // Keep the original text; see `api_types::scalars::Custom`.
+                // Replace the parsed `custom` field with its original JSON text, because it must be
+                // returned unchanged. See `api_types::scalars::Custom`.
                 if let Some(custom) = fields.get_mut("custom").filter(|custom| !custom.is_null()) {
                     *custom = proto::json::raw_field(text, "custom").unwrap_or_default().into();
                 }
@@ -152,7 +158,8 @@ impl<S: Send + Sync> FromRequest<S> for JsonObject {
     async fn from_request(request: Request, _state: &S) -> Result<Self, ApiError> {
         let mut body = Vec::new();
         let read = read_body_into(request.into_body(), BODY_BYTES_MAX, &mut body).await;
-        // This comes before `too_large`, because a shorter array would not help.
+        // If the body is a JSON array, report that even if the body is also too large. Reporting
+        // `too_large` would mislead the client, because a shorter array would be rejected too.
         if body.trim_ascii_start().starts_with(b"[") {
             return Err(not_an_object(BODY).into());
         }
@@ -176,8 +183,10 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for ApiJson<T> {
     }
 }
 
-/// Query parameters, deserialized into `T`. Every value is a string, so other types need the
-/// functions in [`api_types::query`]. Of a repeated parameter, the first value is used.
+/// Query parameters, deserialized into `T`. If a parameter is repeated, its first value is used.
+///
+/// Every value arrives as a string, so fields of other types must be deserialized with the
+/// functions in [`api_types::query`].
 #[derive(Debug)]
 pub struct ApiQuery<T>(pub T);
 

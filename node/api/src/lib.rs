@@ -1,16 +1,19 @@
-//! The REST API: users' routes (`user`), the admin API for an application's backend (`backend`,
-//! under `/v1/admin`), file transfer (`files`), the API documents (`docs`) and the embedded web
-//! pages (`web_app`). The cluster API, `/v1/cluster`, is in the `operator` crate.
+//! The REST API for users and for an application's backend.
 //!
-//! A rule must hold whether a request comes by REST or over a connection. Handlers therefore only
-//! turn requests into commands and shard queries; the business rules are in the `chat` crate. One
-//! table, `ROUTES`, defines routing, rate limit classes, scopes and the OpenAPI document.
+//! It consists of the users' routes (`user`), the admin API for an application's backend
+//! (`backend`, under `/v1/admin`), file transfer (`files`), the API documents (`docs`) and the
+//! embedded web pages (`web_app`). The cluster API, `/v1/cluster`, is in the `operator` crate.
+//!
+//! The same rules must apply whether a request arrives by REST or over a client's real-time
+//! connection. Handlers therefore only turn requests into commands and shard queries; the business
+//! rules are in the `chat` crate. One table, `ROUTES`, defines routing, rate limit classes, scopes
+//! and the OpenAPI document.
 //!
 //! # One request
 //!
-//! `throttle` authenticates the request and charges it to its caller, before its body is read. The
-//! handler parses it into a type of `api-types`, and then runs a query or proposes a command. A
-//! message passes the same `SendPipeline` as one from a session.
+//! Before the body of a request is read, `throttle` authenticates the request and counts it against
+//! its caller's limits. The handler parses the request into a type of `api-types`, and then runs a
+//! query or proposes a command. A message passes the same `SendPipeline` as one from a session.
 //!
 //! # Invariants
 //!
@@ -28,10 +31,12 @@
 //! 3. Add `Route::new(routes!(module::handler))` to `ROUTES`. The rate limit class follows the HTTP
 //!    method unless you call `with_class`. A route under `/v1/admin` needs `with_scopes`;
 //!    `with_session` refuses API keys. The OpenAPI security follows from these.
-//! 4. State which credentials open it in `tests/integration/tests/authorisation/route_rules.rs`,
-//!    and for a user route, which roles may call it in `rest.rs` beside it. The tests fail for a
-//!    route without a rule, or without an input in `cli/tests/abuse/expensive_inputs.rs`.
-//! 5. Regenerate the OpenAPI document: `SYNOD_REWRITE=1 cargo test -p synod-api -p synod-operator docs`.
+//! 4. Add a rule to `tests/integration/tests/authorisation/route_rules.rs` that says which
+//!    credentials the route accepts. For a user route, also state which roles may call it, in
+//!    `rest.rs` in the same directory. Then add an input for the route to
+//!    `cli/tests/abuse/expensive_inputs.rs`. The tests fail if a route lacks its rule or its input.
+//! 5. Regenerate the OpenAPI document:
+//!    `SYNOD_REWRITE=1 cargo test -p synod-api -p synod-operator docs`.
 
 mod backend;
 pub mod caller;
@@ -313,7 +318,8 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     ]
 });
 
-/// Answers the queries of the handlers for other nodes.
+/// Registers the handlers' shard queries with `server`, so that this node answers them for other
+/// nodes.
 pub fn register_queries(server: &QueryServer) {
     server.register::<user::accounts::ReadLastSeen>();
     server.register::<backend::users::IdSearch>();
@@ -352,8 +358,9 @@ pub fn methods_and_paths() -> Vec<(&'static str, &'static str)> {
 
 /// Builds the router for the REST API and the web application. The client listener adds `/chat`.
 pub fn router(state: Arc<ApiState>) -> Router {
-    // This layer is inside the rate limiter, so a rate-limited request never queues on the
-    // background runtime, and the measured latency includes the time spent in that queue.
+    // This layer moves a request to the background runtime. It runs inside the rate limiting layer.
+    // So a request that the rate limiter refuses never queues on the background runtime, and the
+    // latency that the rate limiting layer measures includes the time spent in that queue.
     let in_background =
         middleware::from_fn_with_state(state.background.clone(), background::run_in_background);
     let api = ROUTES.iter().fold(Router::new(), |router, route| {

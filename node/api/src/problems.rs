@@ -31,7 +31,8 @@ impl IntoResponse for ApiError {
         let media_type = HeaderValue::from_static(Problem::MEDIA_TYPE);
         headers.insert(header::CONTENT_TYPE, media_type);
         if let Some(after) = problem.retry_after {
-            // Whole seconds (RFC 9110, 10.2.3), rounded up; the body has the milliseconds.
+            // `Retry-After` takes whole seconds (RFC 9110, 10.2.3), so round up. The body has the
+            // delay in milliseconds.
             let seconds = after.as_secs() + u64::from(after.subsec_nanos() > 0);
             headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         }

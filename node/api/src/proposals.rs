@@ -15,7 +15,10 @@ use super::{ApiState, problems};
 pub use shard::routing::proposals::require_accepted;
 
 impl ApiState {
-    /// Refuses `what` until every node runs a version that has it.
+    /// Fails if the cluster has not reached the feature level `level`. The error names the refused
+    /// feature as `what`.
+    ///
+    /// The cluster reaches a level only once every node runs a version that supports it.
     pub(crate) fn require_level(&self, level: FeatureLevel, what: &str) -> Result<(), Problem> {
         self.pipeline.require_level(level, what)
     }
@@ -38,8 +41,10 @@ impl ApiState {
         propose(&self.router, id.slot(), proto::encode_conversation_command(id, command)).await
     }
 
-    /// Runs [`require_applied`] for a proposal of `by`, whose effect `is_applied` finds in the
-    /// conversation's head or in the memberships of `users`.
+    /// Runs [`require_applied`] for a command that `by` proposed.
+    ///
+    /// `is_applied` decides whether the command took effect. It is given the conversation's head
+    /// and the memberships of `users`.
     pub(crate) async fn check_applied(
         &self,
         id: ConversationId,
@@ -59,9 +64,11 @@ impl ApiState {
 
 /// Converts the outcome of a proposal into a result.
 ///
-/// After a retry, a refusal may be caused by the first attempt's own effect; for example, an owner
-/// can give up that role only once. Only in that case `is_applied`, a linearizable read, is
-/// awaited, and decides whether the proposal counts as successful.
+/// If the proposal was retried, the retry may be refused because the first attempt succeeded. For
+/// example, an owner who gives up that role is no longer allowed to change roles when the retry
+/// arrives. So when a retried proposal is refused, and only then, this function awaits
+/// `is_applied`. That future makes a linearizable read to see whether the command took effect. If
+/// so, the proposal counts as successful.
 pub(crate) async fn require_applied(
     proposed: &ProposalResult,
     is_applied: impl Future<Output = Result<bool, Problem>>,
@@ -77,7 +84,7 @@ pub(crate) async fn require_applied(
     }
 }
 
-/// A conversation's head, and the members among the users for whom it was read.
+/// A conversation's head, and the memberships of those requested users who are members.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Roster {
     pub(crate) head: ConversationHead,
@@ -90,8 +97,8 @@ impl Roster {
     }
 }
 
-/// Reads a conversation's [`Roster`] for `users`. Returns `None` if there is no such conversation,
-/// or if `by` must not learn whether one of them is a member.
+/// Reads a conversation's [`Roster`] for `users`. Returns `None` if the conversation does not
+/// exist, or if the user `by` is not allowed to see the membership of one of `users`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadRoster {
     id: ConversationId,

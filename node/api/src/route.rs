@@ -20,10 +20,11 @@ pub(crate) struct Route {
     pub(crate) path: String,
     /// The rate limit that requests are charged to.
     pub(crate) class: RequestClass,
-    /// The scopes that an API key needs. Every route under `/v1/admin` has some; on the others,
-    /// `None` means `messages`.
+    /// The scopes that an API key needs. Every route under `/v1/admin` must set them. On other
+    /// routes, `None` means the scope `messages`.
     pub(crate) scopes: Option<&'static [ApiScope]>,
-    /// The handler runs on its connection's task instead of moving to the background runtime.
+    /// Whether the handler runs on its connection's task instead of moving to the background
+    /// runtime.
     pub(crate) is_inline: bool,
     /// Whether the route acts on the caller's own session, so that API keys are refused.
     pub(crate) needs_session: bool,
@@ -64,13 +65,15 @@ impl Route {
         }
     }
 
-    /// Sets the scopes that an API key needs, all of them.
+    /// Sets the scopes that an API key needs. The key must have all of them.
     pub(crate) fn with_scopes(self, scopes: &'static [ApiScope]) -> Self {
         Self { scopes: Some(scopes), handler: self.handler.route_layer(Extension(scopes)), ..self }
     }
 
-    /// Compresses large responses. They must have no credential and no key, and must not mix the content
-    /// of several conversations: see [`crate::compression`].
+    /// Enables compression of the route's large responses.
+    ///
+    /// The responses must not contain a credential or a key, and must not mix the content of
+    /// several conversations: see [`crate::compression`].
     pub(crate) fn compressed(self) -> Self {
         let layer = axum::middleware::from_fn(crate::compression::compress);
         Self { handler: self.handler.route_layer(layer), ..self }
@@ -87,14 +90,18 @@ impl Route {
         self.path.starts_with("/v1/admin/")
     }
 
-    /// Runs the handler on its connection's task. For requests that cost no more than a frame of a
-    /// session, where the move to another thread would dominate.
+    /// Runs the handler on its connection's task instead of the background runtime.
+    ///
+    /// Use this for requests that are as cheap as handling one frame of a session. For those,
+    /// moving to another thread would cost more than the work itself.
     pub(crate) fn inline(self) -> Self {
         Self { is_inline: true, ..self }
     }
 
-    /// Returns the pattern under which the router serves the route. A literal `me` would hide the
-    /// profile or avatar of the user with that id, so these handlers check the id instead.
+    /// Returns the path pattern under which the router serves the route.
+    ///
+    /// A route with a literal `me` would shadow the profile or avatar of a user whose id is `me`.
+    /// Such routes are therefore mounted for every user id, and their handlers check the id.
     pub(crate) fn mount_path(&self) -> &str {
         match self.path.as_str() {
             "/v1/users/me" => "/v1/users/{user}",

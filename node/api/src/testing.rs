@@ -1,4 +1,5 @@
-//! The API of a node of a fake cluster, and its documents, for tests.
+//! Test helpers: they create the REST API of a node in a fake cluster, and generate and check the
+//! API documents.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,15 +21,15 @@ use super::web_transport::WebTransportInfo;
 use super::{ApiState, ROUTES};
 use crate::docs;
 
-/// Creates a fake cluster and the API state of a node that it publishes events to.
+/// Creates a fake cluster, and the API state of one node that receives the cluster's events.
 pub fn fake_node() -> (Arc<FakeCluster>, Arc<ApiState>) {
     let (fake, node) = fake_delivery_node();
     let state = api_state(&fake, node.session_registry);
     (fake, state)
 }
 
-/// Creates the API state of a node of `fake`. With a fresh `session_registry` it acts as a second
-/// node that receives no events.
+/// Creates the API state of a node of `fake`. If `session_registry` is a new registry, the node
+/// acts as a second node that receives none of the cluster's events.
 pub(crate) fn api_state(
     fake: &Arc<FakeCluster>,
     session_registry: SessionRegistry,

@@ -125,7 +125,8 @@ async fn account_is_created_once_and_can_sign_in() {
 #[tokio::test]
 async fn registration_retried_after_lost_response_is_not_name_taken() {
     let (fake, state) = fake_node();
-    // The first response to each of the two commands is lost: the name claim and the creation.
+    // Creating the user takes two commands: one claims the name, and one creates the account. The
+    // first response to each of them is lost.
     fake.faults.lock().extend([
         InjectedFault::ResponseLost,
         InjectedFault::Skip,
@@ -228,7 +229,8 @@ async fn refresh_can_be_repeated_until_the_successor_is_used() {
     let alive = send_json(&state, "GET", "/v1/conversations", Some(&access), Value::Null).await;
     assert_eq!(alive.status, StatusCode::OK);
 
-    // Any number of responses may be lost, over any time.
+    // Repeating the refresh with the first token returns the same new token, however many responses
+    // were lost and however much time has passed.
     for delay_ms in [0, 125_000, 30 * 24 * 3_600_000] {
         fake.clock.advance(delay_ms);
         let again = post(&state, "/v1/sessions/refresh", refresh(&first)).await;
@@ -330,7 +332,7 @@ async fn eleventh_session_evicts_the_least_recently_seen() {
         fake.clock.advance(1000);
         sessions.push(sign_in(&state).await);
     }
-    // The first two sessions have connected, the first one later.
+    // The first two sessions have connected. The first one connected later than the second.
     for (session, after_ms) in sessions.iter().zip([2500, 2000]) {
         let at = chat::Timestamp(start_time().0 + after_ms);
         let mark_seen = chat::UserCommand::MarkSeen { at, device: Some(session.device) };
@@ -458,8 +460,8 @@ async fn group_is_created_and_members_are_added_and_removed() {
     assert_problem(&rejected, 403, "not_a_member");
 }
 
-/// The retry after a lost response may lack permission, possibly because of the first attempt's own
-/// effect.
+/// After a lost response, the node retries the command. If the first attempt took effect, the user
+/// may no longer have the permission, so the retry is refused. The request must still succeed.
 #[tokio::test]
 async fn applied_group_change_succeeds_even_if_its_retry_is_refused() {
     let (fake, state, alice, token) = alice_and_bob();
@@ -488,7 +490,8 @@ async fn applied_group_change_succeeds_even_if_its_retry_is_refused() {
     fake.create_user("dave", 4);
     assert_problem(&add("dave", None).await, 403, "not_allowed");
 
-    // An owner can demote themselves only once.
+    // Alice is made an owner and demotes herself, but the response is lost. The retry is refused,
+    // because she is no longer an owner.
     let by = bob;
     let member = alice.user.clone();
     fake.apply(id, &chat::Command::SetRole { by, member, role });
@@ -742,7 +745,7 @@ async fn last_seen_updates_of_one_device_are_coalesced() {
         std::time::Duration::from_secs(1),
         "one update covers all disconnects"
     );
-    // A cancelled update does not block the next one.
+    // If an update of Alice's last-seen time is cancelled, the next update is not blocked.
     let cancelled = state.presence.record_disconnected(&alice);
     assert!(tokio::time::timeout(std::time::Duration::from_millis(10), cancelled).await.is_err());
     state.presence.record_disconnected(&alice).await;

@@ -1,10 +1,10 @@
-//! The middleware that every REST request passes: it finds out who pays, and admits the request if
-//! that payer is within its limits.
+//! The rate limiting middleware that every REST request passes. It determines who the request is
+//! charged to (the payer), and admits the request if the payer is within its limits.
 //!
-//! A request with a valid credential is charged to its user, API key or operator, and any other to
-//! its address, so a flood without a credential does not affect the users at the same address. The
-//! limits are on connections, memory, the number of requests, and their [`cost`]. `RateLimit`
-//! headers (draft-ietf-httpapi-ratelimit-headers-10) report what remains.
+//! A request with a valid credential is charged to its user, API key or operator. Any other request
+//! is charged to its IP address, so a flood without a credential does not affect the users at the
+//! same address. The limits are on connections, memory, the number of requests, and their [`cost`].
+//! `RateLimit` headers (draft-ietf-httpapi-ratelimit-headers-10) report what remains.
 
 mod body;
 
@@ -36,18 +36,23 @@ use super::problems::ApiError;
 
 const POLICY_HEADER: &str = "ratelimit-policy";
 const RATE_LIMIT_HEADER: &str = "ratelimit";
-/// The delay of 4xx responses once an address exceeds `limits.rejected`. A 429 instead would cost the
-/// node as much, so only a delay slows a flood down.
+/// How long 4xx responses are delayed once an address exceeds `limits.rejected`.
+///
+/// A 429 response would cost the node as much as the original error response, so it would not help
+/// against a flood. Only a delay slows the flood down.
 const REJECTION_DELAY: Duration = Duration::from_secs(1);
-/// How long a request waits for its payer's debts before it is refused.
+/// If a payer has overspent its budget (is in debt), its requests wait for the budget to refill.
+/// After this long, a waiting request is refused.
 const DEBT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The limits that one request is charged to. It is a request extension, for a handler that finds
-/// the credential elsewhere than in the headers.
+/// The limits that one request is charged to.
+///
+/// It is stored as a request extension, so that a handler can use it if the credential is not in
+/// the headers, as with an asset link.
 pub(crate) struct RequestThrottle {
     state: Arc<ApiState>,
     class: RequestClass,
-    /// Whether `limits.log_bytes` applies. It does not to `GET` and `DELETE`.
+    /// Whether the request counts against `limits.log_bytes`. `GET` and `DELETE` requests do not.
     adds_data: bool,
     address: Option<IpAddr>,
     connection: Option<ConnectionPermit>,
@@ -55,7 +60,8 @@ pub(crate) struct RequestThrottle {
     lease: Mutex<Option<cost::ConnectionLease>>,
     memory: ClientMemory,
     decisions: Mutex<Vec<RateLimitDecision>>,
-    /// An account was charged, and was within its limits on connections and requests.
+    /// Set once the request has been charged to an account that was within its limits on
+    /// connections and requests.
     is_account_admitted: AtomicBool,
 }
 
@@ -102,7 +108,8 @@ impl RequestThrottle {
             _ => None,
         };
         self.admit(&payer, identity)?;
-        // Kept until the response is ready, because the handler may hold the body so long.
+        // The memory reservation is kept until the response is ready, because the handler may hold
+        // the body until then.
         let body_memory = Arc::new(Mutex::new(self.memory.reservation()));
         let body = RequestBody::new(body, Arc::clone(self), credential, Arc::clone(&body_memory));
         let body = body.admit().await?;
@@ -113,10 +120,11 @@ impl RequestThrottle {
         Ok(response.map(body::charge_response))
     }
 
-    /// Charges the rest of the request to the asset links of `user`.
+    /// Charges the rest of the request to the payer that all downloads through the asset links of
+    /// `user` share.
     ///
     /// # Errors
-    /// `rate_limited` or `overloaded` if they are above a limit.
+    /// `rate_limited` or `overloaded` if that payer exceeds a limit.
     pub(crate) fn charge_asset_link(&self, user: &chat::UserId) -> Result<(), Problem> {
         self.admit(&Payer::AssetLinks(user.clone()), None)
     }
@@ -128,7 +136,7 @@ impl RequestThrottle {
         cost::set_budget(limits.budgets.of(payer));
         match payer {
             Payer::User(user) => self.charge_to_account(user.as_str())?,
-            // No user id contains a space.
+            // User ids contain no spaces, so this name cannot collide with a user's.
             Payer::AssetLinks(user) => self.charge_to_account(&format!("links {user}"))?,
             Payer::ApiKey(name) => self.authenticate_backend(&format!("key {name}")),
             Payer::Operator(name) => self.authenticate_backend(&format!("operator {name}")),
@@ -169,7 +177,8 @@ impl RequestThrottle {
         self.memory.charge_to_backend(account);
     }
 
-    /// Waits until the payer has paid for its earlier work. Returns whether it had to wait.
+    /// Waits until the payer is no longer in debt, that is, until its budget has refilled enough to
+    /// cover its earlier requests. Returns whether it had to wait.
     ///
     /// # Errors
     /// `rate_limited`, with the name of the limit, if that takes longer than [`DEBT_TIMEOUT`].
@@ -202,10 +211,11 @@ impl RequestThrottle {
         Err(Problem::new(ProblemCode::RateLimited, detail).with_retry_after(retry_after))
     }
 
-    /// Charges an error response to the address, and waits if that exceeds its limit.
+    /// Counts an error response against the address's limit on rejected requests. If the address is
+    /// over that limit, waits in order to delay the response.
     async fn delay_rejection(&self) {
         let decision = self.state.limits.charge_rejection(Instant::now(), self.address);
-        // Waiting would hold memory.
+        // Skip the delay if the memory budget is exceeded, because a waiting request holds memory.
         if decision.remaining.is_err() && self.memory.is_within_budget() {
             stats::REJECTIONS_THROTTLED.increment(1);
             self.decisions.lock().push(decision);

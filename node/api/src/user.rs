@@ -1,4 +1,4 @@
-//! The routes that a user calls, or an API key that acts as one.
+//! The routes that users call. An API key that acts as a user can call them too.
 
 pub(crate) mod accounts;
 pub(crate) mod bans;

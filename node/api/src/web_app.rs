@@ -38,13 +38,15 @@ const BASE_POLICY: &str = "default-src 'none'; script-src 'self' 'wasm-unsafe-ev
 struct StaticFile {
     name: &'static str,
     plain: Representation,
-    /// `None` if it would save less than a tenth, as for images.
+    /// The gzip form of the file, or `None` if compression would save less than a tenth of its
+    /// size, as for images.
     gzip: Option<Representation>,
 }
 
 struct Representation {
     bytes: &'static [u8],
-    /// Computed at the first request, so that a start does not hash every file.
+    /// The ETag is computed at the first request for the file, so that the node does not have to
+    /// hash every file when it starts.
     etag: OnceLock<ETag>,
 }
 
@@ -122,7 +124,8 @@ impl StaticFile {
 /// Builds a content security policy that allows connections to every node of the cluster, and
 /// streaming audio and video from it.
 fn content_security_policy(nodes: &[String]) -> String {
-    // Addresses come from each node's own config, so skip any that could inject directives.
+    // Each node's address comes from that node's own config and is not trusted. Skip any address
+    // that could inject directives into the policy.
     let is_address = |node: &&String| {
         node.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:-[]".contains(&byte))
     };
@@ -249,7 +252,8 @@ mod tests {
             ("GET", "/chats/alice", 404),
             ("GET", "/assets/", 404),
             ("GET", "/assets/../index.html", 404),
-            // Only the demo's gateway redeems sign-in links.
+            // A node does not serve this path. Only the gateway of `synod demo` redeems sign-in
+            // links.
             ("GET", "/demo/credentials?secret=any", 404),
             ("POST", "/", 405),
         ] {

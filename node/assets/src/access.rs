@@ -1,5 +1,5 @@
-//! Access control for assets. Read access is checked on every request, and is passed on by granting
-//! the asset to a conversation.
+//! Access control for assets. Read access is checked on every request. A user shares an asset with
+//! others by granting it to a conversation, which happens when they attach it to a message.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,8 @@ use store::StoreError;
 
 use super::AssetService;
 
-/// Asks of each conversation whether a message that `user` may read in it references `asset`.
+/// For each queried conversation, checks whether it has a message that references `asset` and that
+/// `user` may read.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct IsVisible {
     user: UserId,
@@ -43,8 +44,10 @@ impl KeyRead for IsVisible {
 /// The assets that were granted to a conversation for one message.
 #[derive(Debug, Default)]
 pub struct GrantedAssets {
-    /// The conversation's grant epoch; every grant is at or above it. The message carries this grant epoch and
-    /// is refused once one of the grants may have been revoked.
+    /// The conversation's grant epoch. Every grant was made at this epoch or a later one.
+    ///
+    /// The message carries this epoch, so that the conversation can refuse the message if one of
+    /// the grants may have been revoked since.
     pub(crate) grant_epoch: GrantEpoch,
     attachments: Vec<Attachment>,
 }
@@ -102,18 +105,20 @@ impl AssetService {
         if !linearizable {
             return Ok(likely?.is_some());
         }
-        // The replica may not have applied an acknowledged removal or deletion yet.
+        // Confirm the result with a linearizable read, because the replica may not have applied an
+        // acknowledged removal or deletion yet.
         if let Ok(Some(id)) = likely
             && let Ok(Some(_)) = self.find_visible(Recency::Linearizable, &query, &[id]).await
         {
             return Ok(true);
         }
-        // Nor the membership or the message.
+        // The first read may also have missed a new membership or message that gives access,
+        // because its replica may lag. So check all conversations linearizably before refusing.
         Ok(self.find_visible(Recency::Linearizable, &query, &granted).await?.is_some())
     }
 
-    /// Returns one of `conversations` for which `query` holds. A shard that does not answer is an
-    /// error only if there is none.
+    /// Returns one of `conversations` for which `query` is true. If a shard does not answer, this
+    /// returns an error only if none of the other conversations qualifies.
     async fn find_visible(
         &self,
         recency: Recency,
@@ -161,12 +166,13 @@ impl AssetService {
         assets: &BTreeSet<AssetId>,
         to: ConversationId,
     ) -> Result<GrantedAssets, Problem> {
-        // Any replica will do: if the grant epoch has been raised since, the conversation refuses the
-        // message.
+        // The grant epoch may be read from any replica, even a stale one. The message carries the
+        // epoch, and if the epoch has been raised since, the conversation refuses the message.
         let grant_epoch = self.deps.shards.grant_epoch(to).await?;
         let mut attachments = Vec::new();
         for id in assets {
-            // A grant outlives its messages, so only the owner may skip the access check.
+            // A grant can remain after its messages are gone, so an existing grant does not prove
+            // that `user` may read the asset. Only the owner may skip the access check.
             let asset = match self.deps.shards.asset(*id).await? {
                 Some(asset) if asset.owner == *user && is_granted(&asset, to, grant_epoch) => asset,
                 _ => self
@@ -205,7 +211,8 @@ fn is_granted(asset: &Asset, to: ConversationId, grant_epoch: GrantEpoch) -> boo
     !asset.withdrawn && asset.grants.get(&to).is_some_and(|granted| *granted >= grant_epoch)
 }
 
-/// Gives a sender the same error for a missing asset as for one they may not read.
+/// Turns `not_found` into the error for an asset that the sender may not read, so that the sender
+/// cannot tell the two cases apart.
 fn mask_not_found(problem: Problem) -> Problem {
     match problem.code {
         ProblemCode::NotFound => Problem::from_code(ProblemCode::AssetNotAccessible),

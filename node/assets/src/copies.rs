@@ -1,12 +1,13 @@
-//! Asks an asset's replicas whether they store it, and removes the copies that a node keeps after the
-//! asset's shard has moved away.
+//! Asks an asset's replicas whether they store its data, and removes the copies that a node still
+//! has after the asset's shard has moved away.
 //!
-//! A record's `holders` cannot answer that, because it also lists nodes that have removed their copy
-//! since.
+//! The `holders` field of a record does not show who stores the data now, because it also lists
+//! nodes that have since removed their copy.
 //!
-//! Invariant: a node removes its copy of a live asset only after every replica has confirmed one. A
-//! node confirms only while it considers itself a replica, so two nodes with different cluster
-//! configs do not both remove theirs.
+//! Invariant: a node removes its copy of a live asset only after every replica has confirmed that
+//! it has a copy. A node confirms only while it considers itself a replica. This matters if two
+//! nodes have different cluster configs, and each believes that only the other is a replica.
+//! Neither gets a confirmation, so they cannot both remove their copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,10 +20,11 @@ use shard::routing::rpc::{PeerRequest, RpcHandlers};
 
 use super::AssetService;
 
-/// Time for a node to open a few hundred files.
+/// The timeout for a confirmation request. It is long enough for a node to open a few hundred
+/// files.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Asks a node which of these assets it stores as one of their replicas.
+/// A request that asks a node which of these assets it has a copy of and is a replica for.
 #[derive(Serialize, Deserialize)]
 struct ConfirmCopies {
     ids: Vec<AssetId>,
@@ -37,7 +39,8 @@ impl PeerRequest for ConfirmCopies {
 pub(crate) type ConfirmedCopies = BTreeSet<(u64, AssetId)>;
 
 impl AssetService {
-    /// Handles other nodes' upload steps and questions about this node's copies from now on.
+    /// Registers the handlers for other nodes' requests: steps of resumable uploads, and questions
+    /// about which copies this node has.
     pub fn register_requests(&self, handlers: &RpcHandlers) {
         self.serve_forwarded_steps(handlers);
         self.serve_discards(handlers);
@@ -71,15 +74,18 @@ impl AssetService {
         stored
     }
 
-    /// A copy that the record does not list would be found by neither a repair nor a decommission
-    /// once its shard has moved on.
+    /// Returns whether the asset's record lists this node as a holder.
+    ///
+    /// A node confirms only copies that the record lists. If the asset's shard later moved away
+    /// from this node, neither a repair nor a decommission would find an unlisted copy.
     fn is_recorded_holder(&self, id: AssetId) -> bool {
         let record =
             self.deps.shards.local_shard(id.slot()).and_then(|shard| shard.asset(id).ok()?);
         record.is_some_and(|asset| asset.holders.contains(&Holder(self.deps.node)))
     }
 
-    /// Asks the replicas of `ids` for their copies. A node that does not answer confirms none.
+    /// Asks the replicas of `ids` which of these assets they store. A node that does not answer
+    /// counts as storing none.
     pub(crate) async fn confirmed_copies(&self, ids: &[AssetId]) -> ConfirmedCopies {
         let mut by_node: BTreeMap<u64, Vec<AssetId>> = BTreeMap::new();
         for id in ids {
@@ -105,8 +111,11 @@ impl AssetService {
         stored.into_iter().map(|id| (node, id)).collect()
     }
 
-    /// Removes this node's copies of those of `ids` that it is no replica of and that all their
-    /// replicas store. The assets must have records, or their uploads may still need the copies.
+    /// Removes this node's copy of each asset in `ids` if this node is not one of the asset's
+    /// replicas and all of its replicas store it.
+    ///
+    /// Pass only assets that have a record. An asset without a record may be an upload in progress,
+    /// which still needs the copy.
     pub(crate) async fn remove_surplus_copies(&self, ids: &[AssetId]) {
         let confirmed = self.confirmed_copies(ids).await;
         for id in ids {

@@ -1,5 +1,7 @@
-//! Decides whether a leaving node still holds under-replicated assets. It can be removed only after
-//! other nodes have copied them, because nothing is fetched from a removed node.
+//! Decides whether a node that is leaving the cluster still holds under-replicated assets.
+//!
+//! The node can be removed only after other nodes have copied those assets, because no node fetches
+//! data from a node that has been removed.
 
 use chat::{AssetId, Holder, SLOTS};
 use raft::NodeId;
@@ -12,11 +14,12 @@ use super::copies::ConfirmedCopies;
 use super::local::{ChunkError, READ_CHUNK_TIMEOUT, ReadChunk};
 use super::sweep::SLOTS_PER_STEP;
 
-/// A page of [`ListLocalAssets`] ends with the slot in which it reaches this many assets. The caller's
-/// timeout must allow for checking a whole page.
+/// Once a page of [`ListLocalAssets`] has this many assets, it ends after the current slot. The
+/// caller's timeout must allow for checking a whole page.
 const ASSETS_PER_PAGE: usize = 64;
 
-/// Lists the assets whose records name `node` as a holder, in a few occupied slots from `first_slot`.
+/// Lists the assets whose records name `node` as a holder. One query starts at `first_slot` and
+/// covers only a few non-empty slots.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListLocalAssets {
     node: u64,
@@ -44,7 +47,7 @@ impl Query for ListLocalAssets {
         let mut ids = Vec::new();
         let mut next = self.first_slot;
         let mut slots_read = 0;
-        // Empty slots do not count, so a small shard takes one query.
+        // Empty slots do not count towards the limit, so a small shard needs only one query.
         while next < shard.slots().end && slots_read < SLOTS_PER_STEP {
             let end = next.saturating_add(SLOTS_PER_STEP).min(shard.slots().end);
             for slot in shard.occupied_slots(next..end) {
@@ -63,12 +66,13 @@ impl Query for ListLocalAssets {
 }
 
 impl AssetService {
-    /// Returns whether `node` holds an asset that too few other replicas have, or whether a shard
-    /// that would tell does not answer.
+    /// Returns whether `node` holds an asset that too few other replicas have. Also returns `true`
+    /// if a shard that must be checked does not answer.
     ///
-    /// `next_slot` is a cursor that the call advances. Earlier slots are not checked again: other
-    /// nodes keep their copies until all replicas have one, and leave only after passing this check
-    /// themselves.
+    /// The check starts at `next_slot`, and advances it past the slots that pass. A later call need
+    /// not check those slots again, because their assets stay sufficiently replicated: the other
+    /// nodes keep their copies until all replicas have one, and leave the cluster only after
+    /// passing this check themselves.
     pub async fn depends_on_node(&self, node: u64, next_slot: &mut u16) -> bool {
         while *next_slot < SLOTS {
             yield_now().await;
@@ -90,9 +94,11 @@ impl AssetService {
         false
     }
 
-    /// Returns `false` only if `node` reports that it has no copy. Such data cannot be copied, so
-    /// removal must not wait for it. This happens, for example, after restoring a backup that
-    /// lacked the data.
+    /// Asks `node` whether it has a copy of the asset. Returns `false` only if it reports that it
+    /// has none.
+    ///
+    /// The data then cannot be copied from `node`, so the node's removal must not wait for it. This
+    /// happens, for example, after restoring a backup that lacked the data.
     async fn node_may_hold(&self, node: u64, id: AssetId) -> bool {
         let request = ReadChunk { id, offset: 0, length: 0 };
         let response = self.deps.peers.request(NodeId(node), &request, READ_CHUNK_TIMEOUT).await;
@@ -100,7 +106,8 @@ impl AssetService {
     }
 }
 
-/// Returns whether no majority of the `replicas` other than `node` stores asset `id`.
+/// Returns whether asset `id` would be under-replicated without `node`: at most half of the other
+/// `replicas` store it.
 fn is_under_replicated_without(
     node: u64,
     id: AssetId,

@@ -1,8 +1,10 @@
 //! Deletion of an asset by its owner, and removal of deleted assets from this node's disk.
 //!
-//! Deleting the record ends all access, and leaves repair nothing to restore. Each replica removes
-//! its copy when it applies that entry. The sweep finds the copies of a node that missed the entry or
-//! no longer holds the shard. While a report holds an asset, its record is only marked as withdrawn.
+//! Deleting the record ends all access, and ensures that repair does not restore the data. Each
+//! replica removes its copy when it applies the deletion's log entry. If a node missed that entry
+//! or no longer holds the shard, the background sweep finds its copy and removes it. An asset that
+//! is attached to an open moderation report has a hold on it. Its record is then not deleted, but
+//! only marked as withdrawn.
 
 use std::sync::Arc;
 
@@ -14,12 +16,16 @@ use tokio::sync::Semaphore;
 
 use super::{AssetService, LocalBlobs};
 
-/// Maximum number of local copies that wait to be removed. The sweep removes further ones.
+/// Maximum number of local copies that are queued for removal. If the queue is full, further copies
+/// are left for the background sweep to remove.
 const PENDING_REMOVALS_MAX: usize = 4096;
 
 impl AssetService {
-    /// Deletes an asset of `owner` and releases its quota. Returns `false` if there is no such asset.
-    /// One that a report holds stays charged, or reporting one's own files would evade the quota.
+    /// Deletes an asset of `owner` and releases its quota. Returns `false` if there is no such
+    /// asset.
+    ///
+    /// If an open report has a hold on the asset, the asset is kept and still counts against the
+    /// quota. Otherwise users could evade the quota by reporting their own files.
     ///
     /// # Errors
     /// `not_allowed` for another user's asset, or a routing or storage error.
@@ -40,15 +46,19 @@ impl AssetService {
             outcome => require_accepted(&outcome)?,
         }
         if self.is_known_absent(id).await {
-            // Awaited so that the owner's next upload finds the space. `discard` tries again.
+            // Wait for the quota to be released, so that the owner's next upload can use the space.
+            // If this fails, `discard` tries again.
             let _ = self.release_quota(owner, id).await;
             self.discard(id, owner).await;
         }
         Ok(true)
     }
 
-    /// Makes the open report `report` keep an asset, or ends that. An asset that its owner has deleted
-    /// meanwhile goes with its last hold. Does nothing if there is no such asset.
+    /// Places or releases the hold of the open report `report` on an asset. A hold keeps the asset
+    /// from being deleted.
+    ///
+    /// If the owner has deleted the asset in the meantime, it is removed when its last hold is
+    /// released. Does nothing if there is no such asset.
     ///
     /// # Errors
     /// A routing or storage error.

@@ -68,8 +68,8 @@ impl AssetService {
         AssetReader { assets, id, blob: None, sources, range }.into_stream()
     }
 
-    /// Returns the peers that may have the data, reachable ones first. Otherwise recorded holders
-    /// come before the slot's other replicas.
+    /// Returns the peers that may have the data, reachable ones first. Among equally reachable
+    /// peers, recorded holders come before the slot's other replicas.
     fn source_peers(&self, id: AssetId, asset: &Asset) -> Vec<u64> {
         let mut sources: Vec<u64> = asset.holders.iter().map(|holder| holder.0).collect();
         for node in self.deps.cluster.placement(id.slot()) {
@@ -109,9 +109,10 @@ impl AssetReader {
                 }
             }
         }
-        // At most one batch of the forward lane, which also carries proposals.
+        // Chunks travel on the forward lane, a stream between nodes that also carries proposals.
+        // Request no more than fits in one batch of that lane, so that proposals are not held up.
         let length = up_to(CHUNK_BYTES);
-        // Each peer is dropped after one failure, so the loop terminates.
+        // A peer is removed from `sources` after one failure, so the loop terminates.
         while let Some(node) = self.sources.first().copied() {
             let peers = &self.assets.deps.peers;
             let request = ReadChunk { id: self.id, offset: self.range.start, length };

@@ -10,11 +10,14 @@
 //!
 //! 1. `upload` streams the request body to the local disk. `resumable` does so in steps that
 //!    survive an interruption.
-//! 2. `replication` copies the data to the other replicas over the peer transport's bulk lane,
-//!    unless an object store (`objects`) holds it. Then the record is committed.
-//! 3. A user attaches the asset to a message. This *grants* it to the conversation.
-//! 4. A recipient asks any node for it. `access` checks the reader, and `download` streams the
-//!    data. A node without a copy reads the object store, or fetches chunks over the forward lane.
+//! 2. `replication` copies the data to the other replicas, unless an object store (`objects`) holds
+//!    it. It uses the bulk lane, which is the connection between two nodes that is reserved for
+//!    large transfers. Then the record is committed.
+//! 3. A user attaches the asset to a message. This creates a *grant*, which shares the asset with
+//!    that conversation.
+//! 4. A recipient asks any node for the asset. `access` checks that the recipient may read it, and
+//!    `download` streams the data. A node that has no copy reads the object store, or fetches
+//!    chunks from another node over the forward lane, the connection for forwarded requests.
 //! 5. When no message references the asset, `revoke` removes its grants and `sweep` deletes it.
 //!
 //! The sweep also replaces missing or damaged copies and removes what failed uploads left behind.
@@ -29,7 +32,8 @@
 //! * An asset is granted to a conversation before the message that references it is proposed, and
 //!   only by a user who may read it.
 //! * An asset is deleted once no message references it. Only its owner can delete it earlier.
-//! * Data is deleted only after a linearizable read, never because a shard did not answer.
+//! * A node deletes an asset's data only after a linearizable read of the records. If a shard does
+//!   not answer, the node keeps the data.
 
 mod access;
 mod copies;
@@ -87,9 +91,11 @@ const UPLOADS_MAX: usize = 64;
 /// Maximum concurrent upload steps with a checksum. Each body, up to 8 MiB, stays in memory until
 /// it is verified.
 const CHECKSUMMED_MAX: usize = 8;
-/// Maximum number of locally unreadable assets remembered for the sweep.
+/// Maximum number of assets that are remembered as unreadable on this node's disk, so that the
+/// sweep verifies them.
 const SUSPECTS_MAX: usize = 1024;
-/// Most ids whose shard is checked for a leader before an upload.
+/// Before an upload, at most this many candidate ids are tried to find one whose shard has a
+/// leader.
 const ID_CHECKS_MAX: usize = 4;
 /// Timeout of each of those checks.
 const ID_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -104,7 +110,8 @@ const _: () = assert!(
     "a chunk must be a whole number of blob segments"
 );
 
-/// Answers the queries of this module for other nodes.
+/// Registers this crate's shard queries with `server`, so that this node answers them for other
+/// nodes.
 pub fn register_queries(server: &QueryServer) {
     server.register::<records::ReadRecord>();
     server.register::<records::ListUploads>();
@@ -151,7 +158,8 @@ pub struct AssetService {
 struct TransferState {
     /// Uploads in progress.
     uploads: FairPool,
-    /// Steps of resumable uploads in progress: as many as there may be open `sessions`.
+    /// Steps of resumable uploads in progress. The limit equals the maximum number of open
+    /// `sessions`.
     steps: FairPool,
     /// Bodies that are buffered until their checksum is verified.
     checksummed: FairPool,
@@ -236,8 +244,10 @@ impl AssetService {
         AssetId::new(id)
     }
 
-    /// Returns a new id, if possible in a shard that has a leader. The id decides the shard, so one
-    /// without a leader would otherwise fail a share of every user's uploads.
+    /// Returns a new asset id, if possible in a shard that has a leader.
+    ///
+    /// The id determines the shard. Without this check, a single shard without a leader would make
+    /// a fraction of every user's uploads fail.
     async fn new_available_id(&self) -> AssetId {
         for _ in 0..ID_CHECKS_MAX {
             let id = self.new_id();
@@ -268,7 +278,8 @@ mod tests {
     #[tokio::test]
     async fn new_id_avoids_a_shard_without_a_leader() {
         let fake = FakeCluster::new();
-        // Both services draw the same ids.
+        // This test creates two services, which generate the same sequence of random ids. The
+        // second service would therefore pick `first` too, if that id's shard had a leader.
         let first = assets_with_object_store(&fake, None).new_available_id().await;
         let mut assets = assets_with_object_store(&fake, None);
         let deps = Arc::get_mut(&mut assets.deps).expect("the dependencies are not shared");

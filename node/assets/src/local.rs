@@ -34,7 +34,8 @@ const NOT_FOUND: &str = "not_here";
 /// Timeout for reading an asset chunk from a peer: a disk read and a 1 MB transfer.
 pub(crate) const READ_CHUNK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Reads a range of an asset's plaintext from a node, at most [`CHUNK_BYTES_MAX`].
+/// A request to another node for a range of an asset's plaintext. The range is at most
+/// [`CHUNK_BYTES_MAX`] bytes long.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadChunk {
     pub(crate) id: AssetId,
@@ -201,7 +202,7 @@ impl LocalBlobs {
         chunks.boxed()
     }
 
-    /// Serves chunks of this node's assets to other nodes from now on.
+    /// Registers the handler with which this node serves chunks of its assets to other nodes.
     pub fn register_requests(&self, handlers: &RpcHandlers) {
         let local = self.clone();
         handlers.register(move |_from, request: ReadChunk| local.clone().serve_chunk(request));

@@ -1,8 +1,9 @@
 //! Chooses an upload's media type from the declared type and the first bytes of its content.
 //!
-//! Clients derive the type from the file extension, which is often wrong, so content is never a
-//! reason to refuse a file. Only images, audio and video are inspected. Other types are never served
-//! inline, and text or ciphertext can start like any format.
+//! Clients derive the type from the file extension, which is often wrong, so a file is never
+//! refused because its content does not match. The content is inspected only if the file is
+//! declared as an image, audio or video. Other types are never served inline, and text or
+//! ciphertext can happen to start with the signature of any format.
 
 use proto::{Problem, ProblemCode};
 
@@ -39,13 +40,17 @@ pub(crate) fn resolve<'a>(declared: &'a str, head: &[u8]) -> &'a str {
     match infer::get(head).map(|found| found.mime_type()) {
         Some(found @ ("image/jpeg" | "image/png" | "image/gif" | "image/webp")) => found,
         Some(found) if is_image_audio_or_video(found) => {
-            // `infer` has one name per container: it reports `audio/webm` as `video/webm`.
+            // `infer` knows only one name per container format. For example, it reports
+            // `audio/webm` as `video/webm`. So if `infer` does not know the declared type, that
+            // type may just be another name for the one that `infer` found.
             let may_be_alias = !is_detectable && is_image == found.starts_with("image/");
             if may_be_alias { declared } else { found }
         }
         // Content such as HTML or a program must not be served inline as the declared type.
         Some(_) if is_safe_inline(declared) => DEFAULT_MEDIA_TYPE,
-        // Audio and video have valid variants that `infer` does not recognize.
+        // `infer` did not recognize the content. Reject the declared type only if it is an image
+        // type that `infer` knows. Audio and video have valid variants that `infer` does not
+        // recognize.
         None if is_detectable && is_image => DEFAULT_MEDIA_TYPE,
         _ => declared,
     }
@@ -55,7 +60,8 @@ pub(crate) fn resolve<'a>(declared: &'a str, head: &[u8]) -> &'a str {
 /// XML formats such as SVG, which can run scripts, and vendor formats.
 pub fn is_safe_inline(media_type: &str) -> bool {
     let essence = essence_of(media_type);
-    // Browsers use the last type of a list such as `image/png;,text/html`.
+    // The check for a single slash rejects lists of types such as `image/png;,text/html`, from
+    // which browsers use the last type.
     is_image_audio_or_video(&essence)
         && !essence.contains("xml")
         && !essence.contains("/vnd.")

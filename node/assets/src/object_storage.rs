@@ -2,8 +2,9 @@
 //!
 //! An upload is still written to the local disk first, where it can be resumed, hashed and
 //! validated, so the object store only receives valid assets. The local copy is removed once the
-//! record is committed. The leader of slot 0's shard removes objects that have no record, after the
-//! same delay as for an asset that was never sent.
+//! record is committed. The leader of the shard that owns slot 0 removes objects that have no
+//! record. It waits as long before doing so as it does before deleting an asset that was never
+//! sent.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -21,9 +22,9 @@ use crate::objects::{ObjectInfo, ObjectStoreClient, ObjectStoreError};
 
 /// Retry delay suggested to the client when the object store rejects an upload.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The slot whose leader sweeps the object store.
+/// The object store is swept by one node: the leader of the shard that owns this slot.
 const SWEEPER_SLOT: u16 = 0;
-/// Listed objects whose records are looked up together.
+/// The number of listed objects whose records are looked up in one batch.
 const OBJECTS_PER_BATCH: usize = 1024;
 
 impl AssetService {

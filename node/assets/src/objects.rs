@@ -33,7 +33,8 @@ const PART_BYTES: usize = 8 << 20;
 const PARTS_MAX: u64 = 9_000;
 /// Maximum number of concurrent uploads, each of which holds one part in memory.
 const UPLOADS_MAX: usize = 8;
-/// The timeout for one request, including its retries. One part per minute is about 140 KiB/s.
+/// The timeout for one request, including its retries. To upload one part within this minute, the
+/// link needs about 140 KiB/s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a download waits for its next bytes.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
@@ -118,7 +119,8 @@ impl ObjectStoreClient {
     ///
     /// # Errors
     /// [`ObjectStoreError::Unavailable`] or [`ObjectStoreError::Source`]. Nothing is stored in
-    /// either case, unless only the final response was lost.
+    /// either case, with one exception: the store may have completed the upload, and only its final
+    /// response was lost.
     pub async fn put(
         &self,
         name: &str,
@@ -131,8 +133,8 @@ impl ObjectStoreClient {
         let source = source.fuse().boxed();
         let this = self.clone();
         let path = self.path_of(name);
-        // Use a separate task, so that the upload is still aborted in the store if the caller is
-        // dropped.
+        // Run the transfer in a separate task. If the caller's future is dropped, the task keeps
+        // running long enough to abort the upload in the store.
         let transfer = async move {
             let permit =
                 cancelled.run_until_cancelled(Arc::clone(&this.upload_permits).acquire_owned());

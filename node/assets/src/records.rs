@@ -1,7 +1,7 @@
 //! Reads asset records and quota charges from whichever node holds their shard.
 //!
-//! Invariant: an asset counts as absent only if a linearizable read finds no record. A shard that
-//! does not answer says nothing about its assets.
+//! Invariant: an asset counts as absent only if a linearizable read finds no record. If a shard
+//! does not answer, nothing may be concluded about its assets.
 
 use chat::{Asset, AssetId, Holder, UserId};
 use proto::Problem;
@@ -119,10 +119,13 @@ impl AssetService {
         matches!(self.current_record(id).await, Ok(None))
     }
 
-    /// Returns those of `ids` for which a linearizable read confirms that they have no record. It can
-    /// omit an asset that was just deleted, so only periodic sweeps use it.
+    /// Returns those of `ids` for which a linearizable read confirms that they have no record.
+    ///
+    /// A possibly stale read filters the ids first, so the result can omit an asset that was just
+    /// deleted. For that reason, only periodic sweeps use this function.
     pub(crate) async fn known_absent(&self, mut ids: Vec<AssetId>) -> Vec<AssetId> {
-        // Most assets exist, and any replica can say so.
+        // Try a cheap read first. Most assets exist, and any replica can confirm that. Only the
+        // rest need a linearizable read.
         for recency in [Recency::Monotonic, Recency::Linearizable] {
             let locations = read_each(&self.deps.shards, recency, &Locate {}, &ids).await;
             let found = ids.into_iter().zip(locations);

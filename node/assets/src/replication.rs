@@ -38,7 +38,7 @@ pub struct BlobInfo {
 pub(crate) struct PendingCopies {
     /// Yields the id of each node whose copy succeeds.
     done_rx: mpsc::Receiver<u64>,
-    /// Whether this node's own copy counts as one of the replicas'.
+    /// Whether this node is one of the asset's replicas, so that its own copy counts.
     is_holder: bool,
 }
 
@@ -66,7 +66,8 @@ impl AssetService {
             let done_tx = done_tx.clone();
             self.spawn(async move {
                 if matches!(timeout_at(deadline, copy).await, Ok(true)) {
-                    // The upload may have been abandoned in the meantime.
+                    // Ignore a send error. The receiver is gone if the upload was abandoned in the
+                    // meantime.
                     let _ = done_tx.send(node).await;
                 }
             });
@@ -115,8 +116,11 @@ impl AssetService {
         Arc::clone(permits)
     }
 
-    /// Records, in the background, the nodes whose copies finish after the majority's. A node that
-    /// is no replica then removes the copy that it received from the client.
+    /// Handles the copies that are still in flight after a majority has been reached. A background
+    /// task waits for them, and records each node whose copy succeeds as a holder.
+    ///
+    /// If this node is not a replica, the task then removes the copy that this node received from
+    /// the client.
     pub(crate) fn record_late_holders(&self, id: AssetId, pending: PendingCopies) {
         let assets = self.clone();
         let PendingCopies { mut done_rx, is_holder } = pending;
@@ -126,14 +130,16 @@ impl AssetService {
                 proposals.push(assets.add_holder(id, node));
             }
             while proposals.next().await.is_some() {}
-            // The shard may have moved to this node while the copies were in flight.
+            // Check again whether this node is a replica, because the shard may have moved to it
+            // while the copies were in flight.
             if !is_holder && !assets.is_replica(id.slot()) {
                 assets.remove_local_copy(id).await;
             }
         });
     }
 
-    /// Proposes adding `node` to the asset's holders. The next sweep repairs a failure.
+    /// Proposes adding `node` to the asset's holders. If the proposal fails, the next sweep
+    /// corrects the record.
     pub(crate) async fn add_holder(&self, id: AssetId, node: u64) {
         let command = AssetCommand::AddHolder { holder: Holder(node) };
         let command = proto::encode_asset_command(id, &command);

@@ -48,9 +48,9 @@ pub enum UploadStep {
     Status,
     /// Appends data.
     Append {
-        /// Must equal the number of bytes received so far.
+        /// Where the data is appended. It must equal the number of bytes received so far.
         offset: u64,
-        /// At most [`CHUNK_BYTES_MAX`](super::CHUNK_BYTES_MAX).
+        /// The data to append, at most [`CHUNK_BYTES_MAX`](super::CHUNK_BYTES_MAX) bytes.
         #[serde(with = "raw_bytes")]
         bytes: Bytes,
     },
@@ -157,7 +157,8 @@ impl AssetService {
         };
         let offset = open.offset();
         if result.is_err() || offset == size {
-            // The next step reloads the actual state from disk.
+            // The step failed or finished the upload, so drop the in-memory session. If there is
+            // another step, it reloads the actual state from disk.
             *session = None;
         }
         let expires = expires.filter(|_| offset < size);
@@ -174,7 +175,8 @@ impl AssetService {
         let mut sessions = self.state.sessions.lock();
         if !sessions.contains_key(&id) && sessions.len() >= open_sessions_max(self.deps.descriptors)
         {
-            // Reopening hashes the file again, so evict another account's upload last.
+            // Reopening an evicted upload means hashing its file again, so prefer to evict this
+            // user's own uploads over those of other accounts.
             let idle = sessions.iter().filter(|(_, entry)| Arc::strong_count(entry) == 1);
             let idle = idle.min_by_key(|(_, entry)| {
                 let session = entry.try_lock().ok();
@@ -194,7 +196,8 @@ impl AssetService {
         let Some(upload) = local.load_upload_info(id).await? else { return Ok(None) };
         let writer = UploadWriter::resume(local, id).await?;
         let info = match (&writer, local.open(id).await?) {
-            // All data had been received before the session was closed or the node stopped.
+            // There is a finished blob and no draft to resume. So all data had been received before
+            // the session was closed or the node stopped.
             (None, Some(blob)) => {
                 let sha256 = local.digest(&blob).await;
                 sha256.map(|sha256| BlobInfo { size: blob.bytes(), sha256 })
@@ -218,7 +221,8 @@ impl AssetService {
         };
         if self.current_record(id).await?.is_none() {
             let UploadMetadata { owner, name, media_type, .. } = open.upload.clone();
-            // The quota was reserved when the upload was created.
+            // No quota limit applies here, because the quota was already reserved when the upload
+            // was created.
             let request = UploadRequest {
                 owner,
                 name,

@@ -1,14 +1,18 @@
 //! Revokes the grants of assets that no message references any more. The sweep then deletes assets
 //! that have no grants.
 //!
-//! Access does not depend on this: it ends with the last referencing message, see `access`. About
-//! once per `assets.unsent_seconds`, the leader of an asset's shard checks the attachment index of
-//! each conversation the asset was granted to. A crash needs no recovery, because the next round
-//! finds what this one missed.
+//! A grant records that an asset was shared with a conversation. Access control does not depend on
+//! revocation: access ends when the last message that references the asset is gone (see `access`).
+//! About once per `assets.unsent_seconds`, the leader of an asset's shard checks the attachment
+//! index of each conversation the asset was granted to. A crash needs no recovery, because the next
+//! round finds what this one missed.
 //!
-//! Invariant: no message that relies on a revoked grant can be accepted. The conversation's grant epoch
-//! is first raised above the grant. Messages accepted before that are found by a second lookup, and
-//! later ones rely on a newer grant, which is not revoked.
+//! Invariant: no message that relies on a revoked grant can be accepted. Each conversation has a
+//! counter, its grant epoch. Grants and messages carry the epoch at which they were made, and the
+//! conversation refuses a message with an older epoch. Before a grant is revoked, the
+//! conversation's grant epoch is raised above the grant's epoch, and the index is checked a second
+//! time. The second check finds any message that was accepted before the epoch was raised. Any
+//! later message relies on a newer grant, which is not revoked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +30,8 @@ use tokio::time::sleep;
 use super::AssetService;
 use super::sweep::SLOTS_PER_STEP;
 
-/// Grants collected before they are checked. Each takes about 100 bytes of memory.
+/// How many grants are collected before they are checked as a batch. Each takes about 100 bytes of
+/// memory.
 const GRANTS_PER_BATCH: usize = 1 << 18;
 /// Index lookups between two pauses.
 const LOOKUPS_PER_BATCH: usize = 128;
@@ -36,14 +41,16 @@ const LOOKUP_PAUSE: Duration = Duration::from_millis(10);
 /// The assets granted to each conversation, with the grant epoch of each grant.
 type GrantsByConversation = BTreeMap<ConversationId, BTreeMap<AssetId, GrantEpoch>>;
 
-/// A grant of an asset. It is checked in the conversation's shard.
+/// A grant of an asset to a conversation. Whether a message still needs it is checked in the
+/// conversation's shard.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Grant {
     conversation: ConversationId,
     asset: AssetId,
 }
 
-/// Asks of each grant whether any message of its conversation references its asset.
+/// For each queried grant, checks whether any message in the grant's conversation references the
+/// grant's asset.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct IsReferenced {}
 
@@ -68,8 +75,8 @@ impl AssetService {
     /// Runs revocation rounds forever.
     pub async fn run_revocation(self) {
         loop {
-            // A round takes about as long as a sweep round, so it also completes on a node that
-            // restarts daily.
+            // Run the first round at once and sleep afterwards. A round takes about as long as a
+            // sweep round, so it completes even on a node that restarts daily.
             self.revoke_all().await;
             sleep(self.unsent_ttl()).await;
         }
@@ -89,7 +96,8 @@ impl AssetService {
                 continue;
             }
             count = 0;
-            // Most assets are still referenced, and any replica can say so.
+            // Try a cheap read first. Most assets are still referenced, and any replica can confirm
+            // that.
             for (id, assets) in
                 self.unreferenced(Recency::Monotonic, std::mem::take(&mut grants)).await
             {
@@ -137,14 +145,16 @@ impl AssetService {
         for asset in unreferenced.remove(&id).unwrap_or_default().into_keys() {
             let revoke = AssetCommand::Revoke { conversation: id, below: grant_epoch };
             let revoke = proto::encode_asset_command(asset, &revoke);
-            // Refused only if the asset is already deleted.
+            // The outcome is ignored, because the command is refused only if the asset is already
+            // deleted.
             propose(self.deps.shards.router(), asset.slot(), revoke).await?;
             tracing::info!(%asset, conversation = %id, "revoked an asset grant: no message in the conversation references the asset");
         }
         Ok(())
     }
 
-    /// Returns those of `grants` whose conversations answer that they do not reference the asset.
+    /// Returns the grants in `grants` for which the conversation's shard confirms that no message
+    /// references the asset.
     async fn unreferenced(
         &self,
         recency: Recency,

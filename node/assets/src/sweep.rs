@@ -26,9 +26,11 @@ use super::records::{Locate, Location};
 use super::writer::UploadWriter;
 use super::{AssetService, CHUNK_BYTES};
 
-/// Slots visited between two pauses: a few milliseconds of reads.
+/// The number of slots that the sweep visits between two pauses. Reading them takes a few
+/// milliseconds.
 pub(crate) const SLOTS_PER_STEP: u16 = 64;
-/// Younger assets are not repaired, because their replication is probably still in flight.
+/// Assets younger than this are not repaired, because their replication is probably still in
+/// flight.
 const REPAIR_MIN_AGE: Duration = Duration::from_secs(10);
 /// Upper bound on a round's duration while a node is leaving and waits for others to copy its
 /// assets.
@@ -43,15 +45,19 @@ const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
 /// Maximum number of tracked orphans (blobs without a record). Further ones are found in later
 /// rounds.
 const ORPHANS_MAX: usize = 65_536;
-/// Uploads of a deleted user that are deleted at once.
+/// How many uploads of a deleted user are deleted concurrently.
 const CONCURRENT_DELETIONS: usize = 32;
-/// Record lookups between two pauses: about a millisecond of reads, more on a cold disk.
+/// The number of files whose records are looked up between two pauses. That takes about a
+/// millisecond, or more on a cold disk.
 const FILES_PER_BATCH: usize = 256;
 /// Pause between batches of files. With ten million files it adds a few minutes to a round.
 const FILES_PAUSE: Duration = Duration::from_millis(5);
-/// Upper bound on how long an orphaned blob is retained. Deleting an asset leaves one on a node
-/// that misses the log entry or no longer holds the shard. Six hours is far longer than a record takes to arrive, and short
-/// enough for a node that restarts daily.
+/// The longest time for which an orphan (a blob without a record) is kept.
+///
+/// Deleting an asset leaves an orphan on any node that misses the log entry or no longer holds the
+/// shard. The blob of a new asset also looks like an orphan until its record arrives. Six hours is
+/// far longer than that takes, and short enough that a node that restarts daily still removes its
+/// orphans.
 const ORPHAN_TTL_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
 const _: () =
@@ -60,8 +66,11 @@ const _: () =
 /// State carried from one sweep round to the next.
 struct SweepState {
     round: u64,
-    /// Selects the assets scrubbed in the first round. Random per start, or a node that restarts
-    /// daily would never scrub some assets.
+    /// Selects the assets that are verified against their digest (scrubbed) in the first round.
+    ///
+    /// The value is chosen at random each time the node starts. With a fixed value, a node that
+    /// restarts daily would always begin with the same assets, and would never reach some of the
+    /// others.
     scrub_offset: u64,
     /// Blobs without a record, and when each was first seen.
     orphans: BTreeMap<AssetId, Instant>,
@@ -107,7 +116,8 @@ impl AssetService {
         }
     }
 
-    /// Removes the unfinished files of earlier processes. The current process cleans up its own.
+    /// Removes the unfinished files that earlier runs of the node left behind. Unfinished files of
+    /// the current process are left alone, because it cleans them up itself.
     async fn sweep_drafts(&self) -> Result<(), StoreError> {
         for dir in self.deps.local.list_dirs().await? {
             self.deps.local.remove_stale_drafts(dir).await?;
@@ -136,8 +146,11 @@ impl AssetService {
         self.deps.shards.all_local().iter().flat_map(in_shard).collect()
     }
 
-    /// Returns the work that `read` finds in this node's replica of `slot`. If the node cannot read
-    /// the slot, its work is left to the next round or to the shard's new replicas.
+    /// Runs `read` on this node's replica of `slot`, and returns the items that it finds to work
+    /// on.
+    ///
+    /// If the node cannot read the slot, the result is empty. The work is then left to the next
+    /// round, or to the shard's new replicas.
     pub(crate) fn read_local_slot<T>(
         &self,
         slot: u16,
@@ -146,8 +159,8 @@ impl AssetService {
         match self.deps.shards.local_shard(slot).map(|shard| read(&shard)) {
             Some(Ok(found)) => return found,
             None | Some(Err(StoreError::NotLocal { .. })) => {}
-            // The shard's state machine uses the same tables and stops the process on its next
-            // write.
+            // It is enough to log the storage error. The shard's state machine uses the same
+            // tables, so it will hit the error on its next write and stop the process.
             Some(Err(error)) => tracing::error!(%error, slot, "cannot list the assets of a slot"),
         }
         Vec::new()
@@ -184,8 +197,8 @@ impl AssetService {
         Duration::from_secs(self.deps.settings.unsent_seconds)
     }
 
-    /// Proposes deleting an asset that has no grants. If it is being granted concurrently, the log
-    /// order decides.
+    /// Proposes deleting an asset that has no grants. If a grant is being proposed at the same
+    /// time, the order of the two commands in the log decides which one wins.
     async fn delete_ungranted(&self, id: AssetId, asset: &Asset) {
         let now = self.deps.clock.now().0;
         let ttl_ms = u64::try_from(self.unsent_ttl().as_millis()).unwrap_or(u64::MAX);
@@ -200,8 +213,8 @@ impl AssetService {
         }
     }
 
-    /// Releases the quota that this slot's users hold for assets that were deleted or never
-    /// created.
+    /// Releases the quota that is still charged to this slot's users for assets that were deleted
+    /// or never created.
     async fn release_stale_quota(&self, slot: u16) {
         let mut charges = self.read_local_slot(slot, |shard| shard.asset_charges_in_slot(slot));
         charges.retain(|(_, _, charge)| self.is_expired(charge.at));
@@ -214,8 +227,8 @@ impl AssetService {
         }
     }
 
-    /// Deletes the uploads of a deleted user: all of them, or only those that were never sent, which
-    /// includes the unfinished ones.
+    /// Deletes the uploads of a deleted user. With `sent_too`, deletes all of them. Otherwise
+    /// deletes only those that were never sent in a message, which includes the unfinished ones.
     pub async fn delete_uploads(&self, owner: &UserId, sent_too: bool) -> Result<(), Problem> {
         for ids in self.uploads_of(owner).await?.chunks(CONCURRENT_DELETIONS) {
             let mut deletions = Vec::new();
@@ -293,7 +306,8 @@ impl AssetService {
                 return false;
             }
         };
-        // An asset that was deleted in the meantime is not lost, and must not return to the disk.
+        // The asset may have been deleted during the repair. In that case, do not count it as lost,
+        // and remove any copy that the repair has just written.
         if self.is_known_absent(id).await {
             self.discard(id, &asset.owner).await;
             return false;
@@ -356,7 +370,8 @@ impl AssetService {
                             orphans.insert(id);
                         }
                         Ok(Location::Nodes) if !self.is_replica(id.slot()) => surplus.push(id),
-                        // Left by an upload whose node stopped before removing its local copy.
+                        // This copy was left behind by an upload during which the node stopped
+                        // before it could remove its local copy.
                         Ok(Location::ObjectStore) if self.deps.objects.is_some() => {
                             self.remove_local_copy(id).await;
                         }

@@ -26,7 +26,7 @@ pub struct UploadRequest {
     pub media_type: String,
     /// The declared size in bytes, if any.
     pub size: Option<u64>,
-    /// The storage quota that binds this upload, in bytes.
+    /// The storage quota that applies to this upload, in bytes.
     pub quota_bytes: u64,
 }
 
@@ -46,8 +46,9 @@ impl AssetService {
     ///
     /// # Errors
     /// `too_large`, `quota_exceeded`, `unsupported_media_type`, `rate_limited`, `overloaded`,
-    /// `unavailable`, or the error from reading the body. The data is discarded, except after
-    /// `unknown_outcome`, which the sweep resolves.
+    /// `unavailable`, or the error from reading the body. The data is then discarded. The exception
+    /// is `unknown_outcome`: the record may have been committed, so the data is kept, and the sweep
+    /// later removes it if there is no record.
     pub async fn upload(
         &self,
         request: UploadRequest,
@@ -66,8 +67,8 @@ impl AssetService {
         published
     }
 
-    /// Checks that the upload is allowed, and returns its id. The read barriers of both steps run
-    /// concurrently, so choosing the id adds no round trip.
+    /// Checks that the upload is allowed, and chooses its id. Both steps need a read barrier. They
+    /// run concurrently, so choosing the id adds no round trip.
     pub(crate) async fn admit_upload(&self, request: &UploadRequest) -> Result<AssetId, Problem> {
         let id = async { Ok(self.new_available_id().await) };
         let ((), id) = try_join(self.check_upload_allowed(request), id).await?;
@@ -153,7 +154,8 @@ impl AssetService {
             Some(pending) => self.record_late_holders(id, pending),
             None => self.remove_local_copy(id).await,
         }
-        // The cleanup after the owner's deletion may have run before the record existed.
+        // If the owner was deleted during the upload, their cleanup may have run before this record
+        // existed. In that case, delete the asset here.
         if self.is_deleted_user(&request.owner).await == Ok(true) {
             Box::pin(self.delete(&request.owner, id)).await?;
             return Err(Problem::from_code(ProblemCode::UserDeleted));
@@ -161,13 +163,14 @@ impl AssetService {
         Ok(UploadedAsset { id, size, sha256 })
     }
 
-    /// Removes the data and releases the quota of a failed upload or deleted asset. The sweep
-    /// cleans up after a failure.
+    /// Removes the data and releases the quota of a failed upload or deleted asset. If this fails,
+    /// the sweep cleans up later.
     pub(crate) async fn discard(&self, id: AssetId, owner: &UserId) {
         if let Err(error) = self.deps.local.remove(id).await {
             tracing::warn!(%error, %id, "cannot remove the data of a failed upload or deleted asset");
         }
-        // In the background, so the response is not delayed.
+        // Remove the object and release the quota in the background, so that the response is not
+        // delayed.
         let assets = self.clone();
         let owner = owner.clone();
         self.spawn(async move {

@@ -20,8 +20,9 @@ enum UriTarget {
 /// client's description of the assets.
 ///
 /// Clients may prefix the path with a node's address, or send the URL of a resumable upload. The
-/// host is ignored: a retry must normalize to the same text as the first attempt, and a node does
-/// not know all the names it is reached by.
+/// host in the URI is ignored, for two reasons. A retry must normalize to the same text as the
+/// first attempt, whichever node handles it. And a node does not know all the host names by which
+/// clients reach it.
 pub fn normalize_asset_uris(mut body: Body) -> Body {
     body.attachments.clear();
     for uri in &mut body.attachment_uris {

@@ -15,7 +15,7 @@ use super::local::LocalBlobs;
 /// resumable blob has checkpointed.
 pub(crate) struct UploadWriter {
     local: LocalBlobs,
-    /// `None` while a blocking call owns it, and for good after a disk error.
+    /// `None` while a blocking call has taken the state, and permanently after a disk error.
     state: Option<WriteState>,
     buffer: BytesMut,
     size: u64,

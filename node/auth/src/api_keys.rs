@@ -1,9 +1,10 @@
 //! Verifies API keys and operator tokens against their hashes in the cluster config.
 //!
-//! As with sessions, the local copy of the config is trusted only for a few seconds after a read
-//! barrier, so a partitioned node also stops accepting a revoked key. An unknown token is looked up
-//! again after a barrier, so a new key works at once on every node. Concurrent barriers share one
-//! ReadIndex round, which bounds the work that unknown tokens cause.
+//! As with sessions, a node trusts its local copy of the config only for a few seconds after a read
+//! barrier. So even a partitioned node, which cannot learn that a key was revoked, stops accepting
+//! that key. If a token is unknown, the node makes a read barrier and looks the token up again, so
+//! a new key works at once on every node. Concurrent barriers share one ReadIndex round, which
+//! bounds the work that unknown tokens cause.
 
 use std::sync::Arc;
 
@@ -19,7 +20,8 @@ use shard::problems;
 use shard::read::history::{self, SESSION_STALENESS_MAX};
 use tokio::time::Instant;
 
-/// The start of every API key. It tells keys from other tokens, also for secret scanners.
+/// The prefix of every API key. It distinguishes API keys from other tokens, and lets secret
+/// scanners recognize them.
 const PREFIX: &str = "synod_sk_";
 
 /// Generates an API key with 256 random bits.
@@ -68,8 +70,8 @@ impl ApiKeys {
         })
     }
 
-    /// Like [`Self::operator`] in the local config, which may be stale. It needs no quorum, so that
-    /// an operator can examine a cluster that has lost it.
+    /// Like [`Self::operator`], but uses only the local config, which may be stale. It needs no
+    /// quorum, so an operator can still examine a cluster that has lost its quorum.
     pub fn local_operator(&self, token: &str) -> Option<String> {
         Some(self.meta.config().admission.operator(fingerprint(token))?.name.clone())
     }

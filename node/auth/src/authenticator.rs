@@ -1,10 +1,12 @@
 //! Authentication of bearer tokens, issued either by this cluster or by a trusted external issuer.
 //!
 //! A cluster token refers to a session that the user opened by signing in. For an external token,
-//! the account and the device are created through the log on first use. A device that was signed
-//! out cannot return with a token issued before the sign-out. An issuer can only sign in to
-//! accounts that its own tokens created, and the application's issuer also to those that an API key
-//! provisioned (decision 0048).
+//! the account and the device are created through the Raft log on first use. A device that was
+//! signed out cannot sign in again with a token issued before the sign-out.
+//!
+//! An issuer's tokens can only sign in to accounts that were created by that issuer's tokens. The
+//! tokens of the application's issuer can also sign in to accounts that an API key provisioned
+//! (decision 0048).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +32,8 @@ use super::issuers::{ExternalToken, IssuerError, Issuers};
 use super::problems::from_token;
 use super::tokens::{Identity, TokenService};
 
-/// The least time between two log lines about refused tokens, since anyone can send such tokens.
+/// The minimum time between two log lines about refused tokens. The limit is needed because anyone
+/// can send such tokens.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A token with a valid signature whose session has not been checked yet.
@@ -50,7 +53,10 @@ impl VerifiedToken {
         }
     }
 
-    /// Returns whether `profile` admits the token, and the token changes nothing in it.
+    /// Returns whether the token can be accepted on the basis of `profile` alone.
+    ///
+    /// That is the case if the profile shows a valid session for the token, and the token does not
+    /// carry a display name that would change the account.
     fn is_settled_by(&self, profile: &Profile, issuers: &Issuers) -> bool {
         let Identity { user, device } = self.identity();
         let is_active = profile.check_session(user, *device).is_ok();
@@ -65,8 +71,10 @@ impl VerifiedToken {
             && name.as_ref().is_none_or(|claim| !claim.is_news(display_name, applied))
     }
 
-    /// How long the token keeps a connection open from `now`. `None` for this cluster's own tokens:
-    /// such a connection ends with its session, which the cluster controls.
+    /// How long, counted from `now`, the token allows a connection to stay open.
+    ///
+    /// Returns `None` for this cluster's own tokens. Their connections stay open until the session
+    /// ends, which the cluster controls.
     pub fn lifetime(&self, now: Timestamp) -> Option<Duration> {
         match self {
             Self::Session(_) => None,
@@ -84,7 +92,8 @@ pub struct Authenticator {
     shards: Shards,
     /// Reads users' profiles and sessions, with a cache.
     pub profiles: Profiles,
-    /// Supplies the initial cursors of a device that an external token introduces.
+    /// Supplies the initial cursors of a new device, which is created when an external token first
+    /// names it.
     pub lists: Arc<ConversationLists>,
     /// Reserves user ids.
     pub names: NameRegistry,
@@ -124,8 +133,8 @@ impl Authenticator {
     }
 
     /// Verifies `token` against the trusted issuer that it names, or otherwise against the
-    /// cluster's keys. `installation` is the client's name for its device, which counts only with
-    /// an issuer's token.
+    /// cluster's keys. `installation` is the client's name for its device. It is used only with an
+    /// issuer's token.
     ///
     /// # Errors
     /// If the token is invalid or expired, or the key to verify it is not available yet.
@@ -140,7 +149,9 @@ impl Authenticator {
             return Err(Problem::new(ProblemCode::Unauthenticated, detail));
         }
         let now = self.clock.now();
-        // Nodes of 0.2 ignore it, and a client must be the same device on every node.
+        // Nodes of version 0.2 ignore `installation`, and would derive a different device id. A
+        // client must be the same device on every node, so all nodes ignore `installation` below
+        // feature level 3.
         let installation = installation.filter(|_| self.cluster.level() >= FeatureLevel::THIRD);
         let verified = match self.issuers.verify_or_fetch(now, token, installation).await {
             Some(Ok(mut external)) => {
@@ -158,7 +169,8 @@ impl Authenticator {
             }
             None => VerifiedToken::Session(self.tokens.verify(now, token).map_err(from_token)?),
         };
-        // Only an API key may act as the backend device, whatever device a token names.
+        // Only an API key may act as a user's backend device. Refuse any token that names that
+        // device.
         if verified.identity().is_backend() {
             Err(Problem::from_code(ProblemCode::Unauthenticated))
         } else {
@@ -169,7 +181,8 @@ impl Authenticator {
     /// Logs why an issuer's token was refused, unless a refusal was just logged.
     fn log_refusal(&self, reason: &str) {
         let mut last = self.last_logged_refusal.lock();
-        // One misconfigured client that retries should not fill the log either.
+        // Wait much longer before logging the same reason again, so that one misconfigured client
+        // that keeps retrying does not fill the log.
         let interval = |last: &str| REFUSAL_LOG_INTERVAL * if last == reason { 60 } else { 1 };
         if last.as_ref().is_none_or(|(at, last)| at.elapsed() >= interval(last)) {
             *last = Some((Instant::now(), reason.to_owned()));
@@ -177,7 +190,8 @@ impl Authenticator {
         }
     }
 
-    /// Returns when a token without a time of issue was first presented to any node, which may be now.
+    /// For a token that has no issue time, returns when it was first presented to any node. If this
+    /// is its first use, that time is now.
     async fn first_presented(
         &self,
         external: &ExternalToken,
@@ -200,7 +214,8 @@ impl Authenticator {
         }
     }
 
-    /// Like [`Self::ensure_session`], for a single request. A cached profile may admit it.
+    /// Like [`Self::ensure_session`], but for a single request. The request may be accepted on the
+    /// basis of the user's cached profile.
     ///
     /// # Errors
     /// As for [`Self::ensure_session`].
@@ -235,15 +250,16 @@ impl Authenticator {
         Ok(())
     }
 
-    /// Applies the display name in an accepted external token, if it changes the account. A failure
-    /// does not fail the request; the next one tries again.
+    /// If an accepted external token has a display name that would change the account, stores that
+    /// name. A failure does not fail the request; the user's next request tries again.
     pub async fn apply_name_claim(&self, verified: &VerifiedToken) {
         let VerifiedToken::External(ExternalToken { identity, name: Some(claim), .. }) = verified
         else {
             return;
         };
         let user = &identity.user;
-        // An account that was just created may not have reached the replica.
+        // If the account is not found, propose the name anyway: an account that was just created
+        // may not have reached this replica.
         if let Ok(Some(account)) = self.shards.user(user).await
             && !claim.is_news(&account.display_name, account.issuer_name.as_ref())
         {
@@ -256,8 +272,11 @@ impl Authenticator {
     }
 
     /// Rejects an external token that was issued before its device was last signed out, even if the
-    /// device has signed in again since. Also rejects one whose issuer may not open the account: an
-    /// installation is the same device for every issuer, so finding its session proves nothing.
+    /// device has signed in again since.
+    ///
+    /// Also rejects a token whose issuer may not sign in to the account. An existing session does
+    /// not prove that it may: a client's installation name maps to the same device for every
+    /// issuer, so the session may have been opened with another issuer's token.
     ///
     /// # Errors
     /// `session_ended` or `unauthenticated` for such a token, or an error that prevented the check.
@@ -274,8 +293,10 @@ impl Authenticator {
         }
     }
 
-    /// Checks that the account is active and the device still has a session. A connection must use
-    /// this, because it may have missed the event that ended its session.
+    /// Checks that the account is active and the device still has a session.
+    ///
+    /// A connection must use this check rather than the one that relies on cached profiles, because
+    /// the connection may have missed the event that ended its session.
     ///
     /// # Errors
     /// As for [`Profiles::check_session`].
@@ -283,7 +304,8 @@ impl Authenticator {
         self.profiles.check_session(&identity.user, identity.device).await
     }
 
-    /// Like [`Self::check_session_active`], for a single request. A cached profile may admit it.
+    /// Like [`Self::check_session_active`], but for a single request. The request may be accepted
+    /// on the basis of the user's cached profile.
     ///
     /// # Errors
     /// As for [`Profiles::check_session`].
@@ -296,8 +318,8 @@ impl Authenticator {
         }
     }
 
-    /// Proposes a command to a user's shard, and drops the user's cached profile, so that a session
-    /// that it ends is refused by this node at once.
+    /// Proposes a command to a user's shard, and drops the user's cached profile. If the command
+    /// ends a session, this node then refuses that session immediately.
     pub async fn propose(
         &self,
         user: &UserId,
@@ -308,10 +330,11 @@ impl Authenticator {
         result
     }
 
-    /// Creates the account of an external token unless it exists. Returns it if it did.
+    /// Creates the account of an external token unless it exists. Returns the account if it existed
+    /// already.
     ///
     /// # Errors
-    /// If the account is deleted, or the token's issuer may not open it.
+    /// If the account is deleted, or the token's issuer may not sign in to it.
     async fn ensure_account(&self, external: &ExternalToken) -> Result<Option<Account>, Problem> {
         let ExternalToken { identity: Identity { user, .. }, issuer, .. } = external;
         let Some(account) = self.shards.user(user).await? else {
@@ -320,13 +343,14 @@ impl Authenticator {
             // No password matches an empty hash.
             let create = UserCommand::Create { password_hash: String::new(), origin };
             return match self.propose(user, &create).await?.outcome {
-                // A concurrent request created the account, or a group has this name. The next
-                // command tells which.
+                // Either a concurrent request created the account, or a group has this name. The
+                // outcome of the next command shows which is the case.
                 Outcome::Refused(Refusal::NameTaken) => Ok(None),
                 outcome => require_accepted(&outcome).map(|()| None),
             };
         };
-        // The shard checks this too; refusing here keeps such requests out of the log.
+        // The shard checks the account's origin too. Refusing here keeps such requests out of the
+        // Raft log.
         self.check_origin(issuer, &account.origin)?;
         match account.state {
             AccountState::Deleted => Err(Problem::from_code(ProblemCode::SessionEnded)),
@@ -344,7 +368,9 @@ impl Authenticator {
     }
 
     /// Opens the session for an external token, creating the account if needed.
-    /// [`Self::ensure_session`] has already caught up with the user's shard.
+    ///
+    /// The caller, [`Self::ensure_session`], has already waited until this node's reads of the
+    /// user's shard are up to date.
     async fn open_external_session(&self, external: &ExternalToken) -> Result<(), Problem> {
         let ExternalToken { identity, device_name, issued_at, issuer, .. } = external;
         let account = self.ensure_account(external).await?;
@@ -363,7 +389,8 @@ impl Authenticator {
     }
 }
 
-/// Explains the outcome of a command that was proposed for an external token.
+/// Converts the outcome of a command that was proposed for an external token into a result, with a
+/// problem that explains any refusal.
 fn admission_result(outcome: &Outcome) -> Result<(), Problem> {
     match outcome {
         Outcome::Refused(Refusal::NoSuchDevice) => Err(revoked_token()),
@@ -384,7 +411,8 @@ fn revoked_token() -> Problem {
     Problem::new(ProblemCode::SessionEnded, detail)
 }
 
-/// The refusal of a token whose issuer may not open an account, which has `origin` if that is known.
+/// Builds the problem for a token whose issuer may not sign in to the account. `origin` is the
+/// account's origin, if known.
 fn other_origin(origin: Option<&AccountOrigin>) -> Problem {
     let advice = match origin {
         Some(AccountOrigin::Issuer(_)) => {

@@ -25,8 +25,11 @@ pub fn normalize(name: &str) -> String {
     if is_blank { String::new() } else { proto::text::limit_graphemes(line.trim().to_owned()) }
 }
 
-/// Whether `c` starts or ends an embedding, override or isolate (UAX #9, section 2). The implicit
-/// marks act only like a letter of their direction.
+/// Returns whether `c` starts or ends a bidirectional embedding, override or isolate (UAX #9,
+/// section 2).
+///
+/// The implicit directional marks are not included. A left-to-right mark, for example, has no more
+/// effect on the surrounding text than any left-to-right letter.
 fn is_explicit_bidi_control(c: char) -> bool {
     let marks = [BidiClass::LeftToRight, BidiClass::RightToLeft, BidiClass::ArabicLetter];
     BidiControl::for_char(c) && !marks.contains(&BidiClass::for_char(c))

@@ -1,12 +1,13 @@
 //! Verification of JWTs from trusted external issuers, such as an OpenID Connect provider.
 //!
-//! A token's `iss` selects the issuer. One of its `keys` must verify the signature, with the key's own
-//! algorithm whatever the header claims. Then `claims` reads the user from it. A refusal is an
-//! [`IssuerError`], which tells the developer what to change.
+//! A token's `iss` claim selects the issuer. One of that issuer's keys (see `keys`) must verify the
+//! signature. The algorithm is the key's own, whatever the token's header claims. The `claims`
+//! module then reads the user from the token. A refusal is an [`IssuerError`], which tells the
+//! developer what to change.
 //!
-//! Keys are reloaded periodically from a file or a URL (`source`); if a reload fails or yields no key,
-//! the previous keys stay in use. A slow key server delays only the tokens of its own issuer. This
-//! module does not check whether the user and device exist.
+//! Keys are reloaded periodically from a file or a URL (`source`); if a reload fails or yields no
+//! key, the previous keys stay in use. A slow key server delays only the tokens of its own issuer.
+//! This module does not check whether the user and device exist.
 
 mod claims;
 mod error;
@@ -38,10 +39,11 @@ use super::tokens::{CLOCK_SKEW_MAX, Identity};
 pub use self::error::{IssuerError, Quoted};
 pub use self::source::{KeyFetcher, NoKeyFetcher};
 
-/// Longest external token that is verified. It leaves 4 KiB of a request's head for other headers,
-/// and holds some 500 groups as UUIDs.
+/// The maximum size of an external token. It leaves 4 KiB of a request's head for other headers,
+/// and is enough for a token that lists about 500 groups as UUIDs.
 const TOKEN_BYTES_MAX: usize = 28 << 10;
-/// Longest time that one token keeps a connection open, because `exp` could overflow a timer.
+/// The longest time for which one token keeps a connection open. Without this cap, a distant `exp`
+/// could overflow a timer.
 const LIFETIME_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Domain separator for hashing the device names in tokens.
 const DEVICE_DOMAIN: &[u8] = b"synod/issued-device/1";
@@ -52,7 +54,8 @@ pub struct Issuers(Arc<[TrustedIssuer]>);
 
 struct TrustedIssuer {
     config: IssuerConfig,
-    /// Whether it shares its accounts with API keys.
+    /// Whether this is the application's issuer, whose tokens can also sign in to accounts that API
+    /// keys created.
     is_application: bool,
     source: KeySource,
     /// `None` until the first successful load.
@@ -64,12 +67,13 @@ struct TrustedIssuer {
 pub struct ExternalToken {
     /// The user and device.
     pub identity: Identity,
-    /// The name in the user's list of sessions: the claim `device`, or else the issuer's name.
+    /// The device's name in the user's list of sessions. It is the token's `device` claim, or the
+    /// issuer's name if there is no such claim.
     pub device_name: String,
     /// The claim `iat`, or else `nbf`. For an `undated` token it is 0 until the authenticator has
     /// looked up when the token was first presented.
     pub issued_at: Timestamp,
-    /// Set if the token has neither of those claims.
+    /// Set if the token has neither an `iat` nor an `nbf` claim.
     pub undated: Option<UndatedToken>,
     /// The claim `iss`.
     pub issuer: String,
@@ -80,9 +84,12 @@ pub struct ExternalToken {
 }
 
 impl ExternalToken {
-    /// How long the token keeps a connection open when it is presented at `now`: until `exp`. A
-    /// token that was accepted after `exp`, within the allowed clock skew, gets the rest of that
-    /// allowance, so that a client of a node whose clock is ahead does not reconnect in a loop.
+    /// How long the token keeps a connection open when it is presented at `now`. Normally that is
+    /// until `exp`.
+    ///
+    /// A token may be accepted after `exp`, within the allowed clock skew. The connection then
+    /// stays open until `exp` plus that allowance. Otherwise a node whose clock is ahead would
+    /// accept the token and close the connection at once, and the client would reconnect in a loop.
     pub fn lifetime(&self, now: Timestamp) -> Duration {
         let [now, expires_at] = [now, self.expires_at].map(|at| Duration::from_millis(at.0));
         let end = if now < expires_at { expires_at } else { expires_at + CLOCK_SKEW_MAX };
@@ -122,16 +129,19 @@ impl Issuers {
         Ok(Self(all.into()))
     }
 
-    /// Returns the `iss` of the application's issuer: the only one, or the one that is marked.
+    /// Returns the `iss` of the application's issuer. That is the only configured issuer or, if
+    /// there are several, the one that the config marks as the application's.
     pub fn application(&self) -> Option<&str> {
         let application = self.0.iter().find(|trusted| trusted.is_application);
         application.map(|trusted| &*trusted.config.issuer)
     }
 
-    /// Returns the name under which an account of `origin` knows the configured issuer `current`.
+    /// Returns the issuer name to use in commands for an account of `origin`, when the token comes
+    /// from the configured issuer `current`.
     ///
-    /// An account keeps the `iss` of the token that created it, and its shard compares commands with
-    /// that. So if it is one of the `previous_issuers` of `current`, commands must name it instead.
+    /// An account stores the `iss` of the token that created it, and its shard compares the issuer
+    /// in each command with that value. So if the stored value is one of the `previous_issuers` of
+    /// `current`, commands must use the stored value instead of `current`.
     pub fn name_for<'a>(&self, current: &'a str, origin: &'a AccountOrigin) -> &'a str {
         match origin {
             AccountOrigin::Issuer(original) if self.successor_of(original) == Some(current) => {
@@ -141,7 +151,8 @@ impl Issuers {
         }
     }
 
-    /// Returns whether the tokens of the configured issuer `current` open an account of `origin`.
+    /// Returns whether the tokens of the configured issuer `current` may sign in to an account of
+    /// `origin`.
     pub(crate) fn opens(&self, current: &str, origin: &AccountOrigin) -> bool {
         origin.admits_issuer(self.name_for(current, origin), self.application() == Some(current))
     }
@@ -185,7 +196,9 @@ impl Issuers {
     }
 
     /// Verifies `token` with the cached keys. `installation` is the client's name for its device.
-    /// Returns `None` if the token is not a JWT with an `iss` claim, which the cluster's own lack.
+    ///
+    /// Returns `None` if the token is not a JWT with an `iss` claim. The cluster's own tokens have
+    /// no such claim.
     pub fn verify(
         &self,
         now: Timestamp,
@@ -244,7 +257,8 @@ impl TrustedIssuer {
     async fn fetch_on_miss(&self) -> bool {
         match self.source.read_on_miss().await {
             Some(loaded) => self.install_keys(loaded),
-            // Another request may have fetched them while this one waited.
+            // This request did not fetch the keys. Keys from a URL may have changed anyway, because
+            // another request may have fetched them while this one waited.
             None => !self.source.is_file(),
         }
     }
@@ -285,7 +299,9 @@ impl TrustedIssuer {
         let issuer = &self.config.issuer;
         let device_name =
             device_claim.unwrap_or(&issuer[..issuer.floor_char_boundary(NAME_BYTES_MAX)]);
-        // Without the signature, which anyone can alter for ECDSA.
+        // Identify the token by its signed part only, without the signature. With ECDSA, anyone can
+        // turn a valid signature into a different valid one, which would make the same token look
+        // like a new one.
         let (signed, _) = token.rsplit_once('.').ok_or(IssuerError::Malformed)?;
         let undated =
             || UndatedToken { digest: short_digest(&[signed]), expires_at: times.expires_at };
@@ -324,10 +340,11 @@ impl TrustedIssuer {
         Err(error)
     }
 
-    /// Derives a device id from the claim `device`, identically on every node. Without the claim, it
-    /// is the one device that all such tokens of the user share.
+    /// Derives a device id from the claim `device`, identically on every node. All of a user's
+    /// tokens without that claim share a single device.
     fn device_id(&self, user: &UserId, claim: Option<&str>) -> DeviceId {
-        // The issuer's first name, so that its devices outlast a change of its URL.
+        // Use the issuer's original name, so that device ids stay the same when the issuer's URL
+        // changes.
         let issuer = self.config.previous_issuers.first().unwrap_or(&self.config.issuer);
         let parts = [issuer, user.as_str(), claim.unwrap_or(issuer)].map(str::as_bytes);
         DeviceId(short_digest(&[[DEVICE_DOMAIN].as_slice(), &parts].concat()).max(1))
@@ -352,7 +369,8 @@ fn unverified_part<T: DeserializeOwned + 'static>(token: &str, index: usize) -> 
     proto::json::from_slice(&json).ok()
 }
 
-/// Checks only the signature. `claims` checks the rest, with the node's injected clock.
+/// Returns settings with which `jsonwebtoken` checks only the signature. The `claims` module checks
+/// the rest, using the node's injected clock.
 fn validation(algorithm: Algorithm) -> Validation {
     let mut validation = Validation::new(algorithm);
     validation.validate_exp = false;

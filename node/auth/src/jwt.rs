@@ -1,7 +1,9 @@
-//! The calls into `jsonwebtoken` that sign, verify or parse, with `ring` as their cryptography.
+//! Wrappers for the `jsonwebtoken` functions that sign, verify or parse a token. They make the
+//! library use `ring` for its cryptography.
 //!
 //! The library keeps unknown members of a token's header as `serde_json::Value`, which is not safe
-//! for outside input (see [`proto::json`]). The header is checked here first.
+//! for outside input (see [`proto::json`]). The wrappers therefore check the header before the
+//! library sees it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -51,10 +53,11 @@ pub(crate) fn verify(signature: &str, text: &str, key: &DecodingKey) -> bool {
     jsonwebtoken::crypto::verify(signature, text.as_bytes(), key, Algorithm::EdDSA).unwrap_or(false)
 }
 
-/// Refuses a header with a key that `serde_json` reserves. Removing it would break the signature.
+/// Refuses a token whose header has a JSON key that `serde_json` reserves. The key cannot simply be
+/// removed, because that would break the signature.
 fn check_header(token: &str) -> Result<()> {
-    // The first segment is enough: with extra dots, the library's header contains a dot and fails
-    // base64 decoding.
+    // Checking the first segment is enough. If the token has extra dots, the part that the library
+    // treats as the header contains a dot, so its base64 decoding fails.
     let header = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default())?;
     if str::from_utf8(&header).is_ok_and(proto::json::is_safe_for_value) {
         Ok(())
@@ -63,14 +66,15 @@ fn check_header(token: &str) -> Result<()> {
     }
 }
 
-/// The library's own providers would add a second implementation of the same algorithms.
+/// Makes `jsonwebtoken` use `ring`. The library's own crypto providers would add a second
+/// implementation of the same algorithms.
 fn use_ring() {
     static RING: CryptoProvider = CryptoProvider {
         signer_factory: signer,
         verifier_factory: verifier,
         key_utils: KeyUtils::new_unimplemented(),
     };
-    // Fails if a provider is installed already.
+    // Ignore the error, which only means that a provider is already installed.
     let _ = RING.install_default();
 }
 
@@ -144,7 +148,8 @@ impl JwtVerifier for Verifier {
 mod tests {
     use super::*;
 
-    /// Overflows the stack of a parser that gives the key a meaning.
+    /// Builds deeply nested JSON that overflows the stack of any parser that treats `key`
+    /// specially.
     fn nested(key: &str) -> String {
         (0..110).fold("1".to_owned(), |inner, _| {
             let inner = inner.replace('\\', "\\u005c").replace('"', "\\u0022");

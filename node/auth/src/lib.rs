@@ -1,13 +1,14 @@
 //! Authentication and rate limiting: who a client is, and how much it may ask for.
 //!
 //! Any node must recognise any client, and a revoked credential must stop working on all of them.
-//! Signatures give the first property and replicated state the second. What a user may do in a
-//! conversation is a separate question, which `chat` answers.
+//! Tokens are signed, so that any node can verify them. Revocations are part of the replicated
+//! state, so that every node learns of them. What a user may do in a conversation is a separate
+//! question, which `chat` answers.
 //!
 //! # From password to request
 //!
-//! 1. A user signs in. `passwords` checks the Argon2id hash, behind a bounded queue that is fair
-//!    between addresses.
+//! 1. A user signs in. `passwords` checks the password against its Argon2id hash. These checks wait
+//!    in a bounded queue, which is shared fairly between client addresses.
 //! 2. The device gets two `tokens`. The access token is a JWT signed with a cluster key, which any
 //!    node can verify. The refresh token is a secret that only the user's shard can verify.
 //! 3. Connections and REST requests present the access token to `verify_token` in `authenticator`.
@@ -28,8 +29,9 @@
 //!
 //! * A key is used only with its own algorithm, whatever a token's header claims.
 //! * Passwords, refresh tokens and API keys are stored only as hashes.
-//! * Local state is trusted for only a few seconds after a read barrier, so a partitioned node also
-//!   stops accepting a revoked credential.
+//! * A node trusts its local copy of the sessions and API keys for only a few seconds after a read
+//!   barrier (Raft's ReadIndex) has confirmed that the copy is current. So even a node that is cut
+//!   off from the others stops accepting a revoked credential.
 //! * Verifying a nonexistent user costs as much as verifying a wrong password.
 
 pub mod api_keys;

@@ -34,8 +34,8 @@ const LANES: u32 = 1;
 const RUNNING_MAX: usize = 2;
 /// Most queued hashes: about five seconds of sequential work at 20 ms each.
 const QUEUED_MAX: usize = 256;
-/// Longest time in the queue, which matters when the cores are busy. It is shorter than clients'
-/// timeouts.
+/// The longest time that a request waits in the queue. The limit matters when the cores are busy,
+/// and is shorter than the clients' own timeouts.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry delay suggested to a rejected client.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -55,8 +55,11 @@ pub enum PasswordError {
     Disallowed,
 }
 
-/// The form in which a password is hashed, so that every keyboard produces the same bytes: spaces
-/// of any kind become U+0020, then NFC. Case and width are preserved (RFC 8265, section 4.2.2).
+/// Converts a password to the form in which it is hashed, so that every keyboard produces the same
+/// bytes.
+///
+/// Spaces of any kind become U+0020, and the result is normalised to NFC. Case and width are
+/// preserved (RFC 8265, section 4.2.2).
 pub fn normalize(password: &str) -> String {
     let categories = CodePointMapData::<GeneralCategory>::new();
     let is_space = |c: char| categories.get(c) == GeneralCategory::SpaceSeparator;
@@ -97,12 +100,13 @@ struct HashQueue {
     running_max: usize,
     counts: Mutex<QueueCounts>,
     queued_max: usize,
-    /// A hash that is verified in place of a missing one, to equalise timing.
+    /// If a user has no stored hash, the password is verified against this one instead, so that the
+    /// check takes just as long.
     dummy_hash: OnceLock<String>,
 }
 
-/// The number of queued and running hashes, in total and per address. Each address also has a
-/// semaphore that limits how many of its requests compete for the global one.
+/// The number of queued and running hashes, in total and per address. Each address also has its own
+/// semaphore, which limits how many of its requests wait for the global semaphore.
 #[derive(Default)]
 struct QueueCounts {
     total: usize,
@@ -162,8 +166,8 @@ impl PasswordService {
         stored: Option<String>,
     ) -> Result<bool, HashQueueFull> {
         self.run(address, move |queue| {
-            // Accounts created by an external issuer have an empty hash, which must not be
-            // detectable by timing.
+            // Accounts created by an external issuer have an empty hash. Treat it like a missing
+            // hash, so that response times do not reveal such accounts.
             let stored = stored.filter(|stored| !stored.is_empty());
             let exists = stored.is_some();
             let stored = stored.as_deref().unwrap_or_else(|| queue.dummy_hash());
@@ -219,8 +223,8 @@ impl QueueTicket {
     fn acquire(queue: &Arc<HashQueue>, address: Option<IpAddr>) -> Result<Self, HashQueueFull> {
         let QueueCounts { total, by_address } = &mut *queue.counts.lock();
         let address_count = by_address.get(&address).map_or(0, |(count, _)| *count);
-        // An address may hold no more places than remain free, so it cannot crowd out other
-        // addresses.
+        // An address is refused once it holds as many places as are still free, so it cannot crowd
+        // out other addresses.
         if address_count >= queue.queued_max - *total {
             return Err(HashQueueFull { retry_after: RETRY_AFTER });
         }
@@ -231,8 +235,8 @@ impl QueueTicket {
         Ok(Self { queue: Arc::clone(queue), address, address_permits: Arc::clone(address_permits) })
     }
 
-    /// Acquires a permit of the address and then a global one, so that at most `running_max`
-    /// requests of one address are ever ahead of another address.
+    /// Acquires a permit from the address's own semaphore, and then a global one. This way, at most
+    /// `running_max` requests of one address are ever queued ahead of another address.
     async fn acquire_permits(&self) -> [OwnedSemaphorePermit; 2] {
         let own = Arc::clone(&self.address_permits).acquire_owned().await;
         let running = Arc::clone(&self.queue.running).acquire_owned().await;

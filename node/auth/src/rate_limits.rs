@@ -30,12 +30,14 @@ use self::password_attempts::PasswordAttempts;
 pub use self::password_attempts::{AttemptOrigin, address_digest};
 use super::tokens::Identity;
 
-/// Most keys tracked per limit. The least recently used one is evicted, which can only favour that
-/// key.
+/// The maximum number of keys tracked per limit. Beyond that, the least recently used key is
+/// evicted, which only resets that key's usage.
 const KEYS_MAX: usize = 65_536;
-/// One in this many of an address's allowed sign-ins may fail, across all accounts. By default that
-/// is a burst of 500: about what a large office mistypes in a morning, but little for password
-/// spraying.
+/// An address's limit on failed sign-ins, across all accounts, is its sign-in limit divided by this
+/// number.
+///
+/// By default that is a burst of 500. This is about as many passwords as a large office mistypes in
+/// a morning, but too few to be useful for password spraying.
 const FAILED_SIGN_IN_DIVISOR: u32 = 10;
 
 /// A rate limit was exceeded.
@@ -84,12 +86,13 @@ impl ClassLimiters {
     }
 }
 
-/// How often one user may have a node fetch a page. It protects other people's servers, so no setting raises it.
+/// How often one user may ask a node to fetch a page for a link preview. The limit protects other
+/// people's servers, so it is not configurable.
 const LINK_PREVIEW_RATE: RateLimit = RateLimit { per_second: 1, burst: 20 };
 
 /// All rate limiters and the admission control of a node.
 pub struct RateLimits {
-    /// What each caller has used of CPU time and of the log.
+    /// Tracks how much CPU time and how many log bytes each caller has used.
     pub budgets: Arc<Budgets>,
     sends: KeyedLimiter<UserId>,
     typing: KeyedLimiter<UserId>,
@@ -99,7 +102,7 @@ pub struct RateLimits {
     read: ClassLimiters,
     write: ClassLimiters,
     upload: ClassLimiters,
-    /// By the name of the key.
+    /// The request limit of each API key, by the key's name.
     api_keys: KeyedLimiter<String>,
     password_attempts: PasswordAttempts,
     failed_sign_ins: KeyedLimiter<Option<IpAddr>>,
@@ -223,8 +226,8 @@ impl RateLimits {
         self.rejected.take(now, address)
     }
 
-    /// Returns the handle with which one connection or request of `sender` gets its messages
-    /// admitted.
+    /// Returns a handle for one connection or request of `sender`. Admission control must grant a
+    /// permit through this handle for each message.
     pub fn send_permits(&self, sender: Payer) -> SendPermits {
         self.admission.permits(sender)
     }
@@ -241,9 +244,12 @@ impl RateLimits {
         self.failed_sign_ins.bucket(address).check(now)
     }
 
-    /// Begins a password attempt for `user`. Repeated failures from one address back off
-    /// exponentially, and unknown addresses share an allowance per account. An address with too
-    /// many failures across accounts is throttled for every account.
+    /// Begins a password attempt for `user`, unless a limit on failed attempts applies.
+    ///
+    /// There are three limits. After repeated failures for this account from one address, that
+    /// address must wait for an exponentially growing time. All addresses that are not known for
+    /// the account share one allowance. And an address with too many failures across accounts is
+    /// throttled for every account.
     ///
     /// # Errors
     /// [`RateLimitError`] if the client must wait.
@@ -259,7 +265,7 @@ impl RateLimits {
     }
 
     /// Records the result of a password attempt. `None` means that the password was never verified,
-    /// so the attempt is refunded.
+    /// so the attempt does not count against the limits.
     pub fn finish_password_attempt(
         &self,
         now: Instant,

@@ -38,11 +38,14 @@ pub use shard::read::profiles::Identity;
 
 /// Clock skew between nodes that is tolerated when checking a token's validity period.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
-/// Longest access token that is parsed. The longest user id needs fewer than 1,100 characters.
+/// The maximum length of an access token that is parsed. A token for the longest possible user id
+/// has fewer than 1,100 characters.
 const ACCESS_TOKEN_BYTES_MAX: usize = 2048;
-/// Most verified access tokens that are remembered, at about 200 bytes each.
+/// The maximum number of entries in the cache of verified access tokens. Each takes about 200
+/// bytes.
 const VERIFIED_TOKENS_MAX: usize = 4096;
-/// Longest refresh token that is parsed. The longest user id needs 445 characters.
+/// The maximum length of a refresh token that is parsed. A token for the longest possible user id
+/// has 445 characters.
 const REFRESH_TOKEN_BYTES_MAX: usize = 512;
 /// Label for deriving the MAC key of refresh tokens from a signing seed.
 const REFRESH_MAC_DOMAIN: &[u8] = b"synod/refresh/1";
@@ -92,9 +95,12 @@ pub struct KeySet {
     refresh_mac_keys: Vec<hmac::Key>,
     /// Keys that authenticate resume tokens, newest last.
     resume_mac_keys: Vec<hmac::Key>,
-    /// The identity and expiry, in Unix seconds, of recently verified access tokens, by their
-    /// SHA-256. A signature check costs a large part of a request that sends a message. The cache
-    /// is dropped with this set, so it never outlives a retired key.
+    /// A cache of recently verified access tokens. It maps a token's SHA-256 to its identity and
+    /// its expiry in Unix seconds.
+    ///
+    /// Without it, the signature check would be a large part of the cost of a request that sends a
+    /// message. The cache is dropped together with this key set, so a token is not accepted from
+    /// the cache after its key is retired.
     verified: Mutex<LruCache<Vec<u8>, (Identity, u64)>>,
 }
 
@@ -171,7 +177,7 @@ impl KeySet {
     }
 
     /// Returns whether `id` could belong to a key that was added after the newest one this node
-    /// knows. Ids increase by one.
+    /// knows. Each new key's id is one higher than the previous key's.
     fn may_be_newer(&self, id: &str) -> bool {
         let ahead = || id.parse::<u64>().ok()?.checked_sub(self.newest_id?);
         ahead().is_some_and(|ahead| (1..=TOKEN_KEYS_MAX as u64).contains(&ahead))
@@ -201,7 +207,8 @@ pub enum TokenError {
     /// The key id is unknown or retired.
     #[error("the signing key is unknown or retired")]
     UnknownKey,
-    /// The key may have been added recently, and this node may be lagging.
+    /// This node does not know the token's key, but the key may have been added so recently that
+    /// this lagging node has not learned of it yet.
     #[error("the signing key is not known to this node yet")]
     NewerKey,
     /// The signature does not match the key.
@@ -245,8 +252,8 @@ impl TokenService {
         Self { keys }
     }
 
-    /// Issues an access token for `identity`. Ending the session revokes it before it expires,
-    /// because the session is looked up on every request.
+    /// Issues an access token for `identity`. If the session ends, the token stops working before
+    /// it expires, because the session is looked up on every request.
     ///
     /// # Errors
     /// [`TokenError::NoKey`] if the cluster has no signing key yet.

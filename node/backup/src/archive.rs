@@ -22,9 +22,11 @@ use store::disk::Disk as _;
 use super::Error;
 use super::repository::{self, ARCHIVE_DIR, BackupRepository};
 
-/// The archive may take one part in this many of the space that other files leave on its disk.
+/// Limits the archive to a share of the disk. The archive may use the space that other files do not
+/// occupy, divided by this number.
 const SPACE_SHARE_DIVISOR: u64 = 4;
-/// Files take whole blocks, which matters for the small ones of an idle cluster.
+/// Files occupy whole blocks of this size. That matters for an idle cluster, whose archive files
+/// are small.
 const BLOCK_BYTES: u64 = 4096;
 
 /// An archive segment, as described by its name.
@@ -58,7 +60,8 @@ pub(crate) fn list_segments(dir: &Path) -> Result<Vec<ArchiveSegment>, Error> {
 
 /// Returns whether the archive of the backup directory `dir` takes more than its share of the disk.
 ///
-/// Storage quotas do not bound it, because it also holds what was overwritten or deleted.
+/// This check is needed because the users' storage quotas do not bound the archive's size: the
+/// archive also holds data that was later overwritten or deleted.
 pub(crate) fn is_oversized(dir: &Path) -> bool {
     let archive = dir.join(ARCHIVE_DIR);
     let space = || FsDisk::open_allowing_network_fs(&archive).ok()?.space();
@@ -92,7 +95,8 @@ pub(crate) fn newest_segment(archive: &BackupRepository) -> Result<Option<Manife
 pub(crate) fn segments_after(all: &[ArchiveSegment], started_at_ms: u64) -> &[ArchiveSegment] {
     let (before, after) =
         all.split_at(all.partition_point(|segment| segment.at_ms <= started_at_ms));
-    // Without an earlier segment, entries between the backup and the first segment may be missing.
+    // If no segment is older than the backup, the archive started after the backup did. The entries
+    // in between may be missing, so nothing can be replayed.
     let Some(last) = before.last() else { return &[] };
     &after[..after.partition_point(|segment| segment.since_ms == last.since_ms)]
 }

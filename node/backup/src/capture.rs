@@ -1,25 +1,37 @@
-//! Captures one backup of the whole cluster on a serving node. It reads each shard from its own
-//! replica if it has one, and otherwise from another node's: see [`replicas`](super::replicas).
+//! Captures one backup of the whole cluster on a serving node.
+//!
+//! It reads each shard from the node's own replica if it has one, and otherwise from another
+//! node's: see [`replicas`](super::replicas).
 //!
 //! The read order makes the backup consistent without stopping writes: **a reference is read before
 //! its target.**
 //!
-//! 1. Every shard's rows, each shard at one log index.
-//! 2. Every shard's users and assets again, each at an index that is not below the first.
+//! 1. First pass: every shard's rows, each shard at one log index.
+//! 2. Second pass: every shard's users and assets again, each at the same or a later index.
 //! 3. The data of those assets.
 //! 4. The metadata group (group 0).
 //!
 //! Both passes read only what has changed, see `shard_copy`.
 //!
-//! As a result of the order, every member of a conversation has an account, and every completed outbox entry is
-//! reflected in its user's conversation list. Pending outbox entries stay pending, and applying one
-//! twice is harmless. A session's signing key is in group 0, and a message's asset has a record
-//! unless the message was erased since.
+//! Because of this order, the backup has these properties:
 //!
-//! User rows may be newer than the conversations: a device may start after messages that are not in
-//! the backup, a push mark may be too high, a list may lack a group that its user left since, or a
-//! user's erasure may count as finished. A restore reconciles these. Each group is read
-//! linearizably, so the backup contains everything acknowledged before it started.
+//! * Every member of a conversation has an account.
+//! * Every operation that a shard's outbox has finished delivering is reflected in its user's
+//!   conversation list. Outbox entries that were pending stay pending, and applying one twice is
+//!   harmless.
+//! * The key that signed a session's tokens is in group 0.
+//! * A message's asset has a record, unless the message was erased since.
+//!
+//! The users' rows are read later than the conversations, so they may be newer. A restore
+//! reconciles the resulting mismatches:
+//!
+//! * A device's start position may be after messages that are not in the backup.
+//! * A push mark, which records how far a push registration has been notified, may be too high.
+//! * A conversation list may lack a group that its user left after the first pass.
+//! * A user's erasure may count as finished, although the backup still has their content.
+//!
+//! Each group is read linearizably, so the backup contains everything acknowledged before it
+//! started.
 
 mod asset_list;
 mod segment;
@@ -57,8 +69,8 @@ use super::scrub::chunks::load_progress;
 
 /// Size of the chunks into which asset data is split.
 const DATA_CHUNK_BYTES: usize = 1 << 20;
-/// Attempts at a read before the backup fails. Together with the retry interval, they outlast an
-/// election.
+/// How many times a read is attempted before the backup fails. With the retry interval between
+/// them, the attempts last longer than an election.
 pub(crate) const ATTEMPTS_MAX: u32 = 20;
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -159,15 +171,18 @@ impl BackupCapture {
     /// Returns the current cluster config, or fails if the shard layout or history epoch changed
     /// during the capture.
     ///
-    /// A shard that was split in the meantime has fewer slots than recorded. Group 0 is read last
-    /// and linearizably, so it knows of any split that has started.
+    /// If a shard was split in the meantime, it has fewer slots than the backup records for it, so
+    /// the backup would be wrong. This check cannot miss a split: group 0 is read last and
+    /// linearizably, so the config shows any split that has started.
     fn check_shards(&self) -> Result<Arc<ClusterConfig>, Error> {
         let current = self.configured.borrow().clone();
         current.filter(|current| same_shards(&self.config, current)).ok_or(Error::LayoutChanged)
     }
 
-    /// Backs up the data of every asset whose record is in `sections`. Reading the records from the
-    /// backup avoids holding a view during the copy, and guarantees that records and data match.
+    /// Backs up the data of every asset whose record is in `sections`.
+    ///
+    /// The records are read from the backup itself. That avoids holding a view of the tables open
+    /// during the copy, and guarantees that records and data match.
     async fn capture_assets(
         &self,
         sections: &[GroupSection],
@@ -268,8 +283,10 @@ async fn with_totals(manifest: Manifest, paced: &mut PacedRepository) -> Result<
     paced.run(move |repo| Ok(Manifest { totals: repo.totals(&manifest)?, ..manifest })).await
 }
 
-/// Splits the next data chunk off `buffer`, if one is ready. Boundaries do not depend on how the
-/// bytes arrived, so a new copy gets the same chunk names and replaces a damaged one.
+/// Splits the next data chunk off `buffer`, if one is ready.
+///
+/// Chunk boundaries do not depend on how the bytes arrived. Copying an asset again therefore yields
+/// the same chunk names, so the new copy replaces a damaged one.
 fn next_data_chunk(buffer: &mut BytesMut, ended: bool, is_first: bool) -> Option<Bytes> {
     // An empty asset has one empty chunk.
     let is_ready = buffer.len() >= DATA_CHUNK_BYTES || (ended && (is_first || !buffer.is_empty()));
@@ -277,7 +294,8 @@ fn next_data_chunk(buffer: &mut BytesMut, ended: bool, is_first: bool) -> Option
     is_ready.then(|| buffer.split_to(length).freeze())
 }
 
-/// Copies a whole view of the metadata group. Its size does not depend on the number of messages.
+/// Copies all rows of the metadata group from one view. A full copy is affordable, because the
+/// group's size does not depend on the number of messages.
 async fn copy_meta_rows(
     mut view: Box<dyn RowReader>,
     position: AppliedPosition,
@@ -379,9 +397,11 @@ fn is_user_row(key: &Key) -> bool {
     }
 }
 
-/// Returns whether every shard has the same slots as before and none is being split. Also compares
-/// the history epoch, because after a forced recovery from one node an index may refer to a
-/// different entry.
+/// Returns whether every shard has the same slots as before, no shard is being split, and the
+/// history epoch is unchanged.
+///
+/// The history epoch matters because it changes when the cluster is forcibly recovered from a
+/// single node. The same log index may then refer to a different entry.
 fn same_shards(before: &ClusterConfig, now: &ClusterConfig) -> bool {
     let is_same = |(group, shard): (&GroupId, &Shard)| {
         let old = before.shards.get(group);
@@ -392,8 +412,8 @@ fn same_shards(before: &ClusterConfig, now: &ClusterConfig) -> bool {
         && now.shards.iter().all(is_same)
 }
 
-/// Returns a group's manifest section with no rows, and the indexes for conversations and for
-/// users and assets.
+/// Returns a group's manifest section, without any rows yet. It records the log index at which the
+/// conversations were read, and the one at which the users and assets were read.
 fn section_at(
     id: GroupId,
     slots: &Range<u16>,

@@ -57,15 +57,17 @@ struct ConversationProgress {
 /// The state of one pass over the rows.
 struct StateChecker<'a> {
     tables: &'a dyn Tables,
-    /// Whether the tables have the rows of a slot. References into other slots are not checked.
+    /// Returns whether the tables have the rows of a slot. References into slots that they do not
+    /// have are not checked.
     is_local: &'a dyn Fn(u16) -> bool,
     report: CheckReport,
     slot: u16,
     conversations: BTreeMap<ConversationId, ConversationProgress>,
-    /// The most recently read account. Its other rows follow it.
+    /// The user whose account row was read most recently. That user's other rows come right after
+    /// it in key order.
     user: Option<UserId>,
     fixes: Batch,
-    /// The conversations whose own rows disagree.
+    /// The conversations whose own rows are inconsistent with each other.
     inconsistent: BTreeSet<ConversationId>,
 }
 
@@ -78,7 +80,8 @@ pub(crate) fn check_and_reconcile(tables: &Arc<dyn Tables>) -> Result<CheckRepor
     let mut checker = StateChecker::new(&**tables, &all_local);
     checker.check_slots(0, chat::SLOTS, true)?;
     tables.write(std::mem::take(&mut checker.fixes))?;
-    // It would fail at the first damaged row, without a report.
+    // Reconcile the lists only if the check found no problem. Otherwise `reconcile_lists` would
+    // fail at the first damaged row, and the caller would get no report.
     if checker.report.problems.is_empty() {
         shard::state::offline::reconcile_lists(tables)?;
     }
@@ -86,8 +89,10 @@ pub(crate) fn check_and_reconcile(tables: &Arc<dyn Tables>) -> Result<CheckRepor
     Ok(checker.report)
 }
 
-/// Checks the rows of one slot without writing anything. The report is empty unless the slot
-/// `is_local` both before and after, because a replica that arrives or leaves is incomplete.
+/// Checks the rows of one slot without writing anything.
+///
+/// The report is empty unless `is_local` holds for the slot both before and after the check,
+/// because a replica that is being added or removed has incomplete rows.
 ///
 /// # Errors
 /// If the tables cannot be read.
@@ -103,7 +108,8 @@ pub(crate) fn check_slot(
     Ok(if is_local(slot) { checker.report } else { CheckReport::default() })
 }
 
-/// Returns the conversations of a slot whose own rows disagree, or lack their head.
+/// Returns the conversations of a slot whose own rows are inconsistent with each other, or that
+/// have rows but no head.
 ///
 /// # Errors
 /// If the tables cannot be read.
@@ -266,7 +272,8 @@ impl StateChecker<'_> {
             Err(error) => return Ok(Err(error)),
         };
         self.require_seq_exists(id, stored.read, "a read marker");
-        // An owner or admin has been checked as a member of the conversation.
+        // Owners and admins were already checked with the conversation's member rows, so check only
+        // ordinary members here.
         if stored.member.role == chat::Role::Member {
             self.check_member(id, user)?;
         }
@@ -388,9 +395,9 @@ impl StateChecker<'_> {
             Key::StorageUsage(_) => drop(row::decode_storage_usage(value)?),
             Key::StorageCharge(..) => drop(row::decode_storage_charge(value)?),
             Key::KeyBackup(_) => drop(row::decode_key_backup(value)?),
-            // Only the user's devices can check the data.
+            // The entry is encrypted, so only the user's devices could check it.
             Key::KeyBackupEntry(..) => {}
-            // The value is the image itself.
+            // The value is the image itself, so there is nothing to decode.
             Key::Avatar(_) => {}
             // These rows have no value.
             Key::FormerListEntry(..) | Key::PendingCleanup(_) => {}
@@ -464,8 +471,8 @@ impl StateChecker<'_> {
         Ok(())
     }
 
-    /// Requests another cleanup after a deleted user, because the finished one may be newer than the
-    /// conversations.
+    /// Requests the cleanup of a deleted user again. The restored account may say that the cleanup
+    /// has finished, although the restored conversations were backed up before the cleanup ran.
     fn reconcile_deletion(&mut self, user: &UserId, mut account: row::Account) {
         if account.state == chat::AccountState::Deleted && !account.cleanup.is_pending() {
             account.cleanup.requested += 1;
@@ -474,7 +481,8 @@ impl StateChecker<'_> {
         }
     }
 
-    /// Lowers each of a device's start positions to the conversation's last seq if it is beyond it.
+    /// If one of a device's start positions lies beyond the last seq of its conversation, lowers it
+    /// to that seq.
     fn reconcile_device(
         &mut self,
         key: &Bytes,
@@ -518,7 +526,9 @@ impl StateChecker<'_> {
         Ok(Ok(()))
     }
 
-    /// Resets a block list entry that is newer than the blocks that it copies.
+    /// Reconciles an entry of a user's block list with the blocks row of the direct conversation,
+    /// from which the entry is copied. If the entry is newer than that row, it is reset to match
+    /// the row.
     fn reconcile_block_list_entry(
         &mut self,
         key: &Bytes,

@@ -46,14 +46,16 @@ impl<V> RowChunker<V> {
     }
 }
 
-/// Returns whether the key belongs to a slot. Other rows change with every log entry, so they get a
-/// chunk of their own.
+/// Returns whether the key belongs to a slot. Rows that belong to no slot change with every log
+/// entry, so they get a chunk of their own.
 fn is_slot_key(key: &[u8]) -> bool {
     key.first_chunk().is_some_and(|slot| u16::from_be_bytes(*slot) < chat::SLOTS)
 }
 
-/// Hashes the key with FNV-1a and one more mixing step, because neighbouring keys differ only in
-/// their last bytes.
+/// Returns whether a chunk may end before this key, based on the key's hash.
+///
+/// The hash is FNV-1a with an extra mixing step, which is needed because neighbouring keys differ
+/// only in their last bytes.
 fn is_boundary_key(key: &[u8]) -> bool {
     let hash = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)

@@ -108,9 +108,10 @@ impl Error {
         Self::Damaged { what: format!("{} is damaged: {what}", file.as_ref().display()) }
     }
 
-    /// Returns whether a read failed because of the file, and not for lack of descriptors, for example.
+    /// Returns whether a read failed because the file is damaged. Returns `false` for other causes,
+    /// such as a lack of file descriptors.
     pub fn is_damage(&self) -> bool {
-        /// What a bad sector returns.
+        /// The error code for a read from a bad sector.
         const EIO: i32 = 5;
         match self {
             Self::Io { source, .. } => source.raw_os_error() == Some(EIO),

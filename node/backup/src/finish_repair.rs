@@ -1,6 +1,9 @@
-//! The last step of a repair in place: mends the references between the repaired shards, which may
-//! have gone back in time, and the others. It runs on the metadata group's leader, with ordinary
-//! idempotent commands, so a new leader simply starts it again.
+//! The last step of repairing lost shards in a running cluster: fixes the references between the
+//! repaired shards and the other shards.
+//!
+//! A repair may reset a shard to an earlier state, which can break these references. For example, a
+//! conversation may have a member whose account was lost. This step runs on the metadata group's
+//! leader. It uses only ordinary idempotent commands, so a new leader simply starts it again.
 
 use std::time::Duration;
 
@@ -17,11 +20,13 @@ use tokio::time::sleep;
 
 use crate::BackupService;
 
-/// How often to check for a repair whose shards are all running.
+/// How often to check whether there is a repair to finish, which is possible once all of its shards
+/// are running.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The most that the clocks of two leaders may differ. A repair waits more than twice as long.
+/// The maximum difference between the clocks of two leaders. A repair waits for more than twice
+/// this time.
 const CLOCK_SKEW_MAX_MS: u64 = 10_000;
-/// How many references are mended concurrently.
+/// How many references are fixed concurrently.
 const CONCURRENCY: usize = 64;
 
 /// Finishes each repair while this node leads the metadata group. Never returns.
@@ -38,14 +43,15 @@ pub async fn finish_repairs(meta: MetaClient, shards: Shards, backups: BackupSer
         }
         let finish = Command::FinishRepair { history_epoch: config.history_epoch };
         if meta.propose("system", &finish).await.is_ok() {
-            // The log archive cannot continue across history epochs, so take a full backup.
+            // The repair has started a new history epoch. The log archive cannot continue across
+            // history epochs, so take a full backup.
             backups.start_unless_failing();
         }
     }
 }
 
 async fn reconcile_references(config: &ClusterConfig, shards: &Shards) -> Result<(), Problem> {
-    // Fails until every shard serves.
+    // Make sure that every shard is serving again. These read barriers fail until then.
     for shard in config.shards.values() {
         let barrier = shards.router().read_barrier(shard.slots.start).await;
         barrier.map_err(|error| problems::from_route(&error))?;
@@ -72,7 +78,8 @@ fn repair_of(config: &ClusterConfig, slot: u16) -> Option<Repair> {
     config.shards[&config.shard_of(Slot(slot))].repair
 }
 
-/// A refusal is final, such as that of a deleted user, and so is not an error.
+/// Fixes one reference. A refused command, for example because the user is deleted, is not an
+/// error: a retry would be refused too.
 async fn reconcile(
     config: &ClusterConfig,
     shards: &Shards,
@@ -82,12 +89,14 @@ async fn reconcile(
     match reference {
         Reference::Member(user, conversation, to) => {
             if shards.user(&user).await?.is_none() {
+                // The member's account was lost, so create a suspended one with the same id.
                 // Otherwise anyone could register the id and read the conversation.
                 tracing::warn!(%user, "a repair has lost this account; it is now suspended");
                 propose_to_user(router, &user, &UserCommand::CreateSuspended).await?;
             }
-            // Restores the list entry, and leaves an existing one as it is. For a deleted user, this
-            // instead restarts their removal from conversations.
+            // This command adds the conversation to the user's list if the entry is missing, and
+            // leaves an existing entry as it is. If the user is deleted, it instead restarts their
+            // removal from conversations.
             let add = UserCommand::AddToList {
                 conversation,
                 to,
@@ -98,14 +107,18 @@ async fn reconcile(
             propose_to_user(router, &user, &add).await?;
             activate(shards, conversation).await?;
         }
-        // The list's summary may be of another age than the conversation.
+        // The summary in the user's list may be older or newer than the conversation, so discard
+        // it.
         Reference::ListEntry(user, conversation) => {
             propose_to_user(router, &user, &UserCommand::DiscardSummary { conversation }).await?;
             activate(shards, conversation).await?;
         }
         Reference::DeliveryCursor(user, conversation, seq) => {
             let Some(repair) = repair_of(config, conversation.slot()) else { return Ok(()) };
-            // The shard serves already, and the messages since its restart must not be skipped.
+            // If the user's delivery cursor is beyond the end of the restored conversation, move it
+            // back. The repaired shard is already accepting new messages, and the cursor must not
+            // skip those. So compare the cursor with the conversation's last seq from before the
+            // shard restarted, not with its current one.
             let restarted_after = Timestamp(repair.started_at_ms + CLOCK_SKEW_MAX_MS);
             let last_seq = shards.last_seq_before(conversation, restarted_after).await?;
             if seq > last_seq {
@@ -125,7 +138,8 @@ async fn reconcile(
     Ok(())
 }
 
-/// Has a conversation wake the entries of all its members, whose summaries may be out of date.
+/// Makes a conversation mark its entry in every member's conversation list as live. Requests then
+/// read the conversation itself instead of the entry's summary, which may be out of date.
 async fn activate(shards: &Shards, id: chat::ConversationId) -> Result<(), Problem> {
     let command = proto::Command::SetActivity { id, step: proto::ActivityStep::Activate };
     propose(shards.router(), id.slot(), command.encode()).await.map(drop)

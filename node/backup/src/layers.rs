@@ -1,5 +1,5 @@
-//! Stores a set of rows as layers of chunks, so that a backup writes only its changes
-//! (decision 0095). All calls block on the disk.
+//! Stores a set of rows as layers of chunks, so that a backup writes only its changes (decision
+//! 0095). All calls block on the disk.
 //!
 //! This is a log-structured merge tree in the backup directory. A *layer* is a sorted run of rows
 //! and tombstones, with an index of each chunk's first and last key. The newest layer that has a
@@ -7,9 +7,11 @@
 //!
 //! Invariants:
 //!
-//! * After an [update](LayerUpdate) has erased a key, no chunk of the result has an older value.
+//! * After an [update](LayerUpdate) has erased a key, no chunk of the resulting layers contains an
+//!   older value of that key.
 //! * After a [compaction](Compaction), each layer is more than twice as large as all newer ones
-//!   together. There are thus few layers, and all take less than 1.5 times the oldest one's space.
+//!   together. There are thus few layers, and all layers together take less than 1.5 times the
+//!   space of the oldest one.
 
 mod update;
 
@@ -23,8 +25,11 @@ pub(crate) use self::update::{Compaction, LayerUpdate};
 use crate::Error;
 use crate::repository::BackupRepository;
 
-/// The average length of an index chunk. The names of the listed chunks decide where it ends, so a
-/// rewritten chunk changes only its own part of the index.
+/// The average number of entries in an index chunk.
+///
+/// A layer's index lists the layer's data chunks, and is itself split into chunks. The names of the
+/// data chunks determine where the index is split. So when a data chunk is rewritten, only the
+/// index chunk that lists it changes.
 const INDEX_ENTRIES: u16 = 1024;
 /// The maximum length of an index chunk.
 const INDEX_ENTRIES_MAX: usize = 4096;
@@ -39,15 +44,15 @@ pub(crate) struct Layers(Vec<Vec<IndexEntry>>);
 /// A chunk that was left out of a layer because it is damaged.
 pub(crate) struct SkippedChunk {
     pub(crate) error: Error,
-    /// The keys that it may have had.
+    /// The range of keys that the chunk may have contained.
     pub(crate) keys: KeyRange,
-    /// Whether an older layer may have earlier values of those.
+    /// Whether an older layer may have earlier values of those keys.
     pub(crate) has_older_rows: bool,
 }
 
 impl Layers {
-    /// Like [`Self::load`]. If `repo` skips damage, it also reads every chunk, and leaves out the
-    /// damaged ones.
+    /// Like [`Self::load`], but if `repo` is set to skip damaged files, this also reads every chunk
+    /// and leaves out the damaged ones.
     pub(crate) fn load_for_restore(
         repo: &BackupRepository,
         stored: &[LayerRef],
@@ -67,7 +72,8 @@ impl Layers {
                 Ok(())
             };
             let mut intact = Vec::new();
-            // A damaged index lists the keys between those of its readable neighbours.
+            // The keys of a damaged index chunk are unknown, but they lie between the keys of its
+            // readable neighbours.
             let mut damaged_indexes = Vec::new();
             let mut start = Bytes::new();
             for index in layer {
@@ -94,7 +100,7 @@ impl Layers {
         Ok((Self(layers), skipped))
     }
 
-    /// Reads the indexes.
+    /// Reads the index of each layer in `stored`.
     pub(crate) fn load(repo: &BackupRepository, stored: &[LayerRef]) -> Result<Self, Error> {
         let mut layers = Vec::new();
         for layer in stored {
@@ -107,7 +113,8 @@ impl Layers {
         Ok(Self(layers))
     }
 
-    /// Writes the parts of the indexes that are new.
+    /// Writes the index of each layer. Index chunks that the repository already has are not written
+    /// again.
     pub(crate) fn save(&self, repo: &BackupRepository) -> Result<Vec<LayerRef>, Error> {
         let is_boundary = |entry: &IndexEntry| {
             let [high, low, ..] = entry.chunk.name.0;
@@ -121,13 +128,13 @@ impl Layers {
         self.0.iter().map(save_layer).collect()
     }
 
-    /// Fails if a chunk is missing or known to be damaged. Reads none.
+    /// Fails if a chunk is missing or known to be damaged. It does not read any chunk.
     pub(crate) fn check_chunks(&self, repo: &BackupRepository) -> Result<(), Error> {
         self.0.iter().flatten().try_for_each(|entry| repo.check_chunk(&entry.chunk))
     }
 
-    /// Leaves out the chunks that are missing or known to be damaged. That uncovers older values,
-    /// unless no key is in two layers.
+    /// Leaves out the chunks that are missing or known to be damaged. If one of their keys is also
+    /// in an older layer, the older value becomes visible again.
     pub(crate) fn drop_damaged_chunks(&mut self, repo: &BackupRepository) {
         for layer in &mut self.0 {
             layer.retain(|entry| repo.check_chunk(&entry.chunk).is_ok());
@@ -143,7 +150,7 @@ impl Layers {
 /// A k-way merge of layers.
 pub(crate) struct MergedLayers {
     repo: BackupRepository,
-    /// Oldest first.
+    /// One cursor for each layer, oldest layer first.
     cursors: Vec<LayerCursor>,
 }
 

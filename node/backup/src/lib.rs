@@ -2,14 +2,18 @@
 //! successive backups share. Verifying and restoring need no running cluster.
 //!
 //! Each shard has its own log, so there is no common instant at which to copy them all. A backup is
-//! consistent nonetheless, without stopping writes, because it reads every reference before its
-//! target: conversations, then users and assets, then asset data, then the metadata group.
+//! consistent nonetheless, without stopping writes, because of the order in which it reads. For
+//! example, a conversation refers to its members' accounts. If the backup reads the conversation
+//! first and the accounts later, it has an account for every member. In general, it reads each
+//! reference before the data that is referred to: first conversations, then users and assets, then
+//! asset data, and last the metadata group.
 //!
 //! # Taking a backup
 //!
 //! 1. `service` starts one, on request or on a schedule.
 //! 2. `capture` reads what has changed since the previous backup, from local or remote replicas,
-//!    and applies it to that backup's `layers`.
+//!    and adds these changes on top of the previous backup's rows. The rows are stored as sorted
+//!    runs, as in a log-structured merge tree (`layers`).
 //! 3. `repository` stores the result as chunks plus a manifest, in the format of `proto::backup`.
 //!    Chunks are encrypted with a backup key that is independent of all node keys.
 //! 4. `mirror` copies the directory to an object store, if one is configured.
@@ -19,17 +23,20 @@
 //!
 //! # Restoring
 //!
-//! `restore` creates a **new** cluster with the state of the old one. It has a new name, so that no
-//! old node can take part, its own set of bootstrap nodes and a new history epoch. `merge` does the
-//! same with the data directories of surviving nodes as further sources. On request, a restore skips
-//! damaged chunks: `salvage` then repairs what is left, and `losses` lists what is not.
+//! `restore` creates a **new** cluster with the state of the old one. The new cluster has its own
+//! set of bootstrap nodes, a new history epoch (a counter of restores and recoveries), and a new
+//! name, so that no node of the old cluster can join it. `merge` does the same with the data
+//! directories of surviving nodes as further sources. On request, a restore skips damaged chunks:
+//! `salvage` then repairs the remaining data, and `losses` lists what was lost.
 //!
-//! A running cluster can take single lost shards from a backup (`service/repair.rs`), and then mends
-//! their `finish_repair`.
+//! A running cluster can also restore individual lost shards from a backup (`service/repair.rs`).
+//! `finish_repair` then fixes the references between those shards and the others.
 //!
-//! `check` verifies the restored rows, and reconciles user rows that are newer than their
-//! conversations. `scrub` verifies a running node's rows in the same way once a day, and rereads
-//! the chunks of its backups well within the time that those are kept.
+//! `check` verifies the restored rows. Because a backup reads users after conversations, a user's
+//! row may refer to a position beyond the end of a restored conversation. `check` moves such
+//! positions back to the conversation's end. `scrub` verifies a running node's rows in the same way
+//! once a day. It also rereads the chunks of the node's backups, at intervals much shorter than the
+//! time that backups are kept.
 //!
 //! # Invariants
 //!
@@ -102,7 +109,8 @@ pub fn describe_directory(
     let manifests = listed.iter().filter_map(|listed| listed.manifest.as_ref().ok());
     let times = manifests.map(|manifest| (manifest.started_at_ms, manifest.ended_at_ms));
     let windows = archive::restore_windows(&archive::list_segments(dir)?, times);
-    // Round inwards to whole seconds.
+    // Round the start up and the end down to whole seconds, so that the window stays within the
+    // restorable range.
     let window = |(from, until): (u64, u64)| RestoreWindow {
         from: rfc3339(from + 999),
         until: rfc3339(until),

@@ -1,4 +1,5 @@
-//! What a restore loses when it skips damaged chunks. `salvage` makes the rest usable.
+//! Describes the data that a restore loses when it skips damaged chunks. `salvage` makes the
+//! remaining data usable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
@@ -14,16 +15,19 @@ use crate::Error;
 pub struct Losses {
     /// The files that were skipped. If there is none, nothing was lost.
     pub files: Vec<SkippedFile>,
-    /// The conversations that are gone, each with its users or its group's id if those are known.
-    /// One is missing here if its entries in the lists of all members were lost too.
+    /// The conversations that were lost, each with its users or its group's id if those are known.
+    ///
+    /// A lost conversation is not listed if its entries in all members' conversation lists were
+    /// lost too.
     pub conversations: BTreeMap<ConversationId, Option<String>>,
-    /// The runs of messages that were replaced by a notice, in conversations that remain.
+    /// For each conversation that was restored, the ranges of messages that were lost and replaced
+    /// by a notice.
     pub messages: BTreeMap<ConversationId, Vec<RangeInclusive<Seq>>>,
     /// The members of conversations whose accounts were lost. Each now has a suspended account.
     pub suspended_users: BTreeSet<UserId>,
     /// The assets whose data was in a skipped chunk.
     pub assets: BTreeSet<AssetId>,
-    /// Where rows may be missing or out of date.
+    /// The key ranges in which rows may be missing or out of date.
     pub(crate) gaps: Vec<RowGap>,
 }
 
@@ -36,7 +40,7 @@ pub struct SkippedFile {
     pub lost: String,
 }
 
-/// The keys that a skipped chunk of a shard may have had.
+/// The range of keys that a skipped chunk of a shard may have contained.
 #[derive(Clone, Debug)]
 pub(crate) struct RowGap {
     pub(crate) group: GroupId,
@@ -59,7 +63,7 @@ impl Losses {
     /// Records that a file was skipped, unless that is known already.
     pub(crate) fn add_file(&mut self, error: &Error, lost: String) {
         let problem = match error {
-            // Without the advice to restore something else.
+            // Use only the description, without the error's advice to restore an older backup.
             Error::Damaged { what } => what.clone(),
             other => other.to_string(),
         };
@@ -84,12 +88,13 @@ impl RowGap {
         Self { group, kind, keys, slots: start.min(end)..end }
     }
 
-    /// Returns whether it affects the shard's applied state, outbox or event feed.
+    /// Returns whether the gap affects the shard's applied state, outbox or event feed.
     pub(crate) fn has_shard_state(&self) -> bool {
         self.kind == RowKind::Conversations && self.keys.end > proto::keys::reserved_range().start
     }
 
-    /// Says what the gap means for the operator. If it `has_older_rows`, they are restored instead.
+    /// Describes what the gap means for the operator. If `has_older_rows` is set, older versions of
+    /// the lost rows are restored in their place.
     pub(crate) fn describe(&self, has_older_rows: bool) -> String {
         let mut parts = Vec::new();
         if !self.slots.is_empty() {

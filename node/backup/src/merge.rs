@@ -52,9 +52,10 @@ pub struct MergeResult {
     pub node: PreparedNode,
     /// Where each shard came from.
     pub shards: Vec<ShardPlan>,
-    /// The backup, and the time in Unix milliseconds that it reaches with its log archive.
+    /// The id of the backup, and the time up to which the backup and its log archive have data, in
+    /// Unix milliseconds.
     pub backup: Option<(BackupId, u64)>,
-    /// What was changed because the shards are of different ages.
+    /// What was changed to reconcile shards that were copied at different points in time.
     pub repairs: MergeRepairs,
 }
 
@@ -168,7 +169,8 @@ impl<'a> MergePlan<'a> {
             "cluster {} merged from the surviving nodes of cluster {}",
             config.cluster, self.config.cluster
         );
-        // No clock is read, because all bootstrap nodes must write the same record.
+        // Use a time from the sources instead of reading a clock, because all bootstrap nodes must
+        // write the same record.
         let at_ms = at_ms.max(last_message_at.0);
         let record = AuditRecord { epoch: config.epoch, at_ms, actor: "recover".to_owned(), what };
         let copies = self.shards.iter().flat_map(|plan| &plan.copies);
@@ -176,8 +178,10 @@ impl<'a> MergePlan<'a> {
         initialize_groups(&**tables, config, &record, |_| last_index)
     }
 
-    /// Writes the chosen copies, the oldest first. A copy from before a split has more slots than
-    /// it was chosen for, and the newer copies replace those.
+    /// Writes the copies that were chosen for the shards, the oldest first.
+    ///
+    /// The order matters because a copy from before a split also contains slots for which a newer
+    /// copy was chosen. The newer copy is written later and overwrites those slots.
     fn copy_shards(&self, staged: &StagedNode<'_>, config: &ClusterConfig) -> Result<(), Error> {
         let mut copies: Vec<&ShardCopy> =
             self.shards.iter().flat_map(|plan| &plan.copies).collect();
@@ -225,7 +229,8 @@ impl<'a> MergePlan<'a> {
     }
 }
 
-/// Returns the shards of `config` as a backup has them after its log archive is replayed.
+/// Describes the backup's copies of the shards in `config`, in the state that they have after the
+/// backup's log archive is replayed.
 fn copies_in_backup(backup: &RestorePlan, config: &ClusterConfig) -> Vec<ShardCopy> {
     let last_segment = backup.replay.last_segment().map(|segment| segment.manifest);
     let mut copies = Vec::new();

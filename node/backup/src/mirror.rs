@@ -116,8 +116,10 @@ fn in_upload_order<'a>(names: impl Iterator<Item = &'a String>) -> Vec<&'a Strin
     names
 }
 
-/// Synchronizes the mirror with `repo`. The caller must hold the directory's lock. A needed chunk
-/// that is damaged or missing locally keeps its copy in the mirror.
+/// Synchronizes the mirror with `repo`. The caller must hold the directory's lock.
+///
+/// If a backup needs a chunk that is damaged or missing locally, the mirror's copy of that chunk is
+/// kept.
 ///
 /// `cached` is the mirror's content after the previous call. If it is `None`, the object store is
 /// listed, which is slow for a large mirror.
@@ -129,14 +131,16 @@ pub(crate) async fn push(
     let root = repo.root().to_owned();
     let local_root = root.clone();
     let local = blocking(move || list_local(&local_root)).await?;
-    // Take the cache, so that a failure invalidates it.
+    // Move the listing out of `cached`. If this call fails, `cached` stays empty, and the next call
+    // lists the object store again.
     let mut remote = match cached.take() {
         Some(cached) => cached,
         None => list_remote(objects).await?,
     };
     let mut stats = TransferStats::default();
     for name in in_upload_order(local.keys().filter(|name| remote.get(*name) != local.get(*name))) {
-        // A damaged upload would stay for good: after a local repair, both have the same length.
+        // Check a chunk before uploading it. A damaged upload would never be replaced, because
+        // files are compared by length and a repaired chunk has the same length.
         if let Some(chunk) = chunk_name(name) {
             let chunk = DataChunkRef { name: chunk, bytes: local[name] };
             let is_mirrored = remote.contains_key(name);
@@ -175,8 +179,11 @@ pub(crate) async fn push(
     Ok(stats)
 }
 
-/// Fails if a chunk is damaged. One that the key cannot read may instead belong to a backup with
-/// another key. If there is such a backup, the chunk passes unless it would replace a copy.
+/// Checks a chunk before it is uploaded, and fails if it is damaged.
+///
+/// A chunk that cannot be read with the repository's key is not necessarily damaged: it may belong
+/// to a backup that uses another key. If the directory has such a backup, the chunk passes the
+/// check, unless uploading it would replace a copy in the mirror.
 fn check_upload(
     repo: &BackupRepository,
     chunk: &DataChunkRef,

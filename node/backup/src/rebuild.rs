@@ -51,7 +51,8 @@ pub(crate) struct RebuiltState {
     pub(crate) groups: BTreeMap<GroupId, AppliedState>,
 }
 
-/// Returns the config of the cluster that `bootstrap` describes and that continues from `old`.
+/// Returns the config of the new cluster that `bootstrap` describes, based on the `old` cluster's
+/// config.
 pub(crate) fn restored_config(
     old: &ClusterConfig,
     bootstrap: &RestoreSpec,
@@ -65,8 +66,10 @@ pub(crate) fn asset_holders(config: &ClusterConfig, slot: u16) -> BTreeSet<Holde
 }
 
 /// Durably writes the config of the new cluster, its first audit record and the initial Raft state
-/// of each group. The shards' rows must be in `tables`. A group starts above its `last_index` in
-/// the old cluster, so that no index is reused.
+/// of each group. The shards' rows must already be in `tables`.
+///
+/// `last_index` returns a group's last log index in the old cluster. The group's new log starts
+/// above that index, so that no index is reused.
 pub(crate) fn initialize_groups(
     tables: &dyn Tables,
     config: ClusterConfig,
@@ -89,7 +92,7 @@ pub(crate) fn initialize_groups(
         batch.put(keys::applied(id), applied);
         groups.insert(id, initial);
     }
-    // The highest index, so that the record follows all others of its time.
+    // Use the highest index, so that this record sorts after all others with the same timestamp.
     let id = AuditId { at_ms: record.at_ms, index: u64::MAX, command: 0 };
     batch.put(keys::audit(id), proto::cluster::encode_audit_record(record));
     batch.put(keys::cluster_config(), proto::cluster::encode_cluster_config(&config));
@@ -159,7 +162,9 @@ impl BackupReader<'_> {
         let mut config = replay.config_source().unwrap_or(*self).cluster_config()?;
         let last = replay.last_segment().unwrap_or(*self).cluster_config()?;
         if last.shards.len() > config.shards.len() {
-            // A split requires the feature level at which it was made.
+            // A shard was split during the replay, so take the shards from the last segment's
+            // config. Take its feature level too, because a split depends on the level at which it
+            // was made.
             config.shards = last.shards;
             config.raised = last.raised;
         }
@@ -168,8 +173,9 @@ impl BackupReader<'_> {
 
     /// Returns the cluster config stored in this backup or segment.
     ///
-    /// No cluster can start without one. If it is damaged, a restore that skips damage takes it from
-    /// the backup or segment that is closest in time and has the same shards.
+    /// No cluster can start without a config. So if the config is damaged and the restore skips
+    /// damage, it is taken from another backup or segment: the one that is closest in time and has
+    /// the same shards.
     pub(crate) fn cluster_config(&self) -> Result<ClusterConfig, Error> {
         let error = match self.stored_cluster_config() {
             Err(error) if self.repo.skips(&error) => error,
@@ -277,7 +283,7 @@ impl BackupReader<'_> {
     }
 
     /// Passes each row of a shard to `sink` once, in the current format. Fails if the rows do not
-    /// add up to those that the replica had.
+    /// match the checksum that was computed from the replica's rows when the backup was taken.
     pub(crate) fn read_shard(
         &self,
         section: &GroupSection,
@@ -301,7 +307,9 @@ impl BackupReader<'_> {
         let mut all_skipped = Vec::new();
         for (kind, base, restored) in parts {
             let (read, skipped) = self.read_layers(restored, sink)?;
-            // The checksum is that of the base.
+            // The stored checksum covers the rows of the backup's first pass, which are in `base`.
+            // If the second pass changed them, the restored layers differ, and `base` must be read
+            // too in order to verify the checksum.
             let is_summed = base == restored;
             if is_summed {
                 summary += read;
@@ -359,8 +367,8 @@ impl BackupReader<'_> {
         Ok(row::encode_asset(&asset))
     }
 
-    /// Reads and verifies the data of every asset, and writes it to `blobs` if that is given
-    /// and the asset's slot `is_placed` on this node.
+    /// Reads and verifies the data of every asset. If `blobs` is given, also writes the data there
+    /// for each asset whose slot is placed on this node, according to `is_placed`.
     pub(crate) fn restore_assets(
         &self,
         blobs: Option<&BlobStore>,

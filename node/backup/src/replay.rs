@@ -1,27 +1,32 @@
 //! Point-in-time restore: replays the log archive on top of a backup, through the shards' own state
 //! machines.
 //!
-//! A backup has a shard's conversations at one log index and its users and assets at a later one,
-//! and replay continues each from its own index. It stops where entries are stamped later than the
-//! target time. Leaders' clocks differ, so that cut alone could leave a conversation with a member
-//! who has no account yet. The cut is therefore made between two segment ends, which are consistent
-//! whatever the clocks say:
+//! A backup has a shard's conversations at one log index, and its users and assets at a later one.
+//! Replay continues each of these two parts from its own index. It stops at the entries whose
+//! timestamps are later than the target time. This point is called the cut.
 //!
-//! * Everything up to the segment end before the target is applied.
-//! * From there to the next segment end, commands stamped after the target are skipped. Accounts,
-//!   assets, grants and quota reservations are still created, because an earlier command may depend
-//!   on them.
+//! Leaders' clocks differ, so cutting by timestamp alone could leave a conversation with a member
+//! who has no account yet. The end of an archive segment is consistent whatever the clocks say, so
+//! the cut is made between two segment ends:
+//!
+//! * Everything up to the last segment end before the target is applied.
+//! * From there to the next segment end, commands with a timestamp after the target are skipped.
+//!   Accounts, assets, grants and quota reservations are still created, because a command with an
+//!   earlier timestamp may depend on them.
 //! * In that range no outbox entry is marked as done and no asset is deleted, because either may
-//!   depend on something after the cut. The work is repeated after the restore, which is harmless.
+//!   depend on something after the cut. The cluster repeats that work after the restore, which is
+//!   harmless.
 //! * Splits are applied regardless of their time, because the new group's entries are in a separate
 //!   log. Users cannot observe this.
 //!
-//! A target equal to a segment's start time selects the whole segment. This gives the end of the
-//! archive a fixed time, with which other bootstrap nodes reach the same state even if segments
-//! were added since.
+//! If the target equals a segment's start time, that whole segment is applied. So restoring to the
+//! end of the archive is the same as restoring to a fixed time, the start of the last segment.
+//! Other bootstrap nodes that restore to that time reach the same state, even if segments were
+//! added since.
 //!
-//! A slow backup may be ahead of a segment in some shards and behind it in others. Each shard uses
-//! the later position, so the references of both resolve.
+//! If a backup took long, it may be ahead of a segment's end in some shards and behind it in
+//! others. Each shard is then restored to the later of the two positions, so the references in both
+//! the backup and the segment resolve.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::Range;
@@ -73,7 +78,7 @@ struct ReplayBounds {
     consistent: ShardIndexes,
     /// Entries after this are never applied.
     last: ShardIndexes,
-    /// The rows that the restore has skipped, in any shard.
+    /// The key ranges, in any shard, whose rows the restore has skipped because of damaged chunks.
     gaps: Vec<RowGap>,
 }
 
@@ -125,7 +130,8 @@ impl LogReplay {
             }
         }
         let to_ms = segments.last().map_or(to_ms, |last| last.started_at_ms.min(to_ms));
-        // The clock may have jumped back while a segment was being written.
+        // Compare both the start and the end of a segment with the target. The end may be the
+        // earlier time, if the clock jumped back while the segment was being written.
         let is_before_target = |segment: &Manifest| {
             segment.started_at_ms == to_ms
                 || segment.started_at_ms.max(segment.ended_at_ms) <= to_ms
@@ -134,8 +140,11 @@ impl LogReplay {
         Ok(Self { repo, segments, last_full, to_ms, backup_ended_at_ms: backup.ended_at_ms })
     }
 
-    /// Returns `to_ms`, or an earlier target whose replay needs no damaged segment: later entries
-    /// cannot be applied without those before them. `repo` must skip damage.
+    /// Returns `to_ms`, or an earlier target time that can be reached without a damaged segment.
+    /// `repo` must be set to skip damage.
+    ///
+    /// Replay has to stop at a damaged segment, because later entries cannot be applied without the
+    /// ones before them.
     pub(crate) fn intact_until_ms(
         repo: &BackupRepository,
         backup: &Manifest,
@@ -153,10 +162,14 @@ impl LogReplay {
             });
             match read {
                 Ok(()) => intact_ms = segment.at_ms,
-                // Its writer crashed, and the next segment has its entries.
+                // The segment is incomplete because its writer crashed. The next segment contains
+                // its entries.
                 Err(Error::NotFound { .. }) => {}
                 Err(error) => {
-                    // A target within the backup's own duration would select an earlier backup.
+                    // This segment is damaged. Replay the intact segments before it only if they
+                    // reach past the end of the backup. Otherwise the target would be a time at
+                    // which the backup was still running, and a restore to that time would select
+                    // an earlier backup.
                     let has_replay = intact_ms > backup.ended_at_ms;
                     let at =
                         rfc3339_millis(if has_replay { intact_ms } else { backup.started_at_ms });
@@ -292,7 +305,7 @@ impl LogReplay {
         shards: &mut ShardReplays<'_>,
     ) -> Result<(), Error> {
         for (group, slots) in splits {
-            // A split may be proposed twice.
+            // A split may be proposed twice, so the new group may be open already.
             if let btree_map::Entry::Vacant(vacant) = shards.all.entry(group.0) {
                 let bounds =
                     self.bounds(group, ShardIndexes { conversations: index, users: index })?;
@@ -308,7 +321,8 @@ impl LogReplay {
     }
 }
 
-/// Adds a hint to a corruption error: the `--to` time that stops at the last `intact` segment.
+/// Adds a hint to a corruption error. The hint gives the `--to` time with which a restore would
+/// stop at `intact`, the last undamaged segment.
 fn with_restore_hint(intact: Option<&Manifest>, error: Error) -> Error {
     match (error, intact) {
         (Error::Damaged { what }, Some(intact)) => {
@@ -434,8 +448,8 @@ impl ShardReplay {
         holders: HoldersOfSlot<'_>,
     ) -> Result<Bytes, DecodeError> {
         let entry = proto::decode_entry(payload)?;
-        // Timestamps are ignored in fully applied segments, where a leader's clock may have been
-        // ahead.
+        // An entry's timestamp is ignored if its segment is applied in full. Such an entry can
+        // appear to be after the target only because its leader's clock was ahead.
         self.past_target |= index > self.bounds.consistent.conversations && entry.at_ms > to_ms;
         let mut commands = Vec::with_capacity(entry.commands.len());
         for bytes in entry.commands.into_iter().filter(|command| !is_simulated_command(command)) {

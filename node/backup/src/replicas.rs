@@ -1,10 +1,11 @@
 //! Reads the rows and log entries of any shard for a backup, from this node's replica or from
-//! another node's, and answers the same requests of other nodes.
+//! another node's. Also answers such requests from other nodes.
 //!
 //! Rows come from a view that the replica opens after a read barrier, and that the backup then
 //! reads page by page. No page is requested twice: after any failure, the backup opens a new view.
-//! Only a replica that holds the shard answers, so a shard that is not held never reads as empty.
-//! Only the replica that served the previous backup can list the changes since, so it is asked first.
+//! A node answers only if it holds the shard, so a shard that it does not hold is never mistaken
+//! for an empty one. Only the replica that served the previous backup can list the changes since
+//! that backup, so it is asked first.
 
 mod pages;
 mod views;
@@ -41,7 +42,8 @@ use super::capture::{ATTEMPTS_MAX, Pass, RETRY_INTERVAL, ShardViews, ViewRequest
 /// How long another node may take for one page of rows or log entries, which it reads at low
 /// priority.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the replica that can list the changes is asked again, to outlast an election.
+/// How long to keep retrying the preferred replica, which is the one that can list the changes
+/// since the previous backup. This is longer than an election takes.
 const PREFERRED_RETRY_PERIOD: Duration = Duration::from_secs(5);
 /// How often abandoned views are closed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -127,7 +129,8 @@ struct OpenView {
     since: Option<CheckpointId>,
 }
 
-/// Asks one particular node for a view, which opens it on its own replica if it still has one.
+/// Asks one particular node to open a view. The node opens it on its own replica, if it still has
+/// one.
 #[derive(Serialize, Deserialize)]
 struct OpenViewOnNode {
     view: OpenView,
@@ -179,7 +182,7 @@ type Payloads<T> = Vec<Option<T>>;
 
 impl PeerRequest for ReadLog {
     const NAME: &'static str = "backup_read_log";
-    /// Empty if the log does not have the first entry any more.
+    /// The list is empty if the node's log no longer has the first requested entry.
     type Response = Result<Payloads<ByteBuf>, String>;
 }
 
@@ -348,11 +351,11 @@ impl ShardReplicas {
         self.deps.shards.call(Recency::Monotonic, &GetStatus { slot }, answer).await.ok()
     }
 
-    /// Reads the payloads of the first entries in `indexes`, which must be committed. The result is
-    /// empty if no reachable replica has the first entry any more.
+    /// Reads the payloads of a batch of entries from the start of `indexes`, which must be
+    /// committed. The result is empty if no reachable replica has the first entry any more.
     ///
-    /// Replicas purge their logs independently, and one that a move has added starts at a snapshot,
-    /// so all of them are asked.
+    /// All replicas are asked, because their logs may start at different indexes: replicas purge
+    /// their logs independently, and a replica that was added by a move starts from a snapshot.
     ///
     /// # Errors
     /// If a replica that may have the entries does not return them.
@@ -450,13 +453,16 @@ impl ShardReplicas {
     ) -> Result<OpenedView, QueryError> {
         let group = self.deps.raft.group(shard.group()).ok_or_else(unavailable)?;
         let (state, rows) = group.view().await.map_err(|_| unavailable())?;
-        // A replica is released before its slots change and before its rows are deleted.
+        // The node marks a replica as released before it changes the replica's slots or deletes its
+        // rows. So if the replica is still not released after the view was opened, the view has all
+        // of the shard's rows.
         if shard.is_released() {
             return Err(unavailable());
         }
         let applied = AppliedPosition::from_state(&state);
         let status = ReplicaStatus { applied, ..self.local_status(&shard)? };
-        // Random, so that no id from before a restart names another view.
+        // The id is random, so that an id from before a restart does not refer to a different view
+        // afterwards.
         let view = self.deps.entropy.next_u64();
         self.views.lock().insert(view, 0, PageReader::new(rows, request.pass, request.since));
         Ok(OpenedView { view, status })
@@ -481,8 +487,8 @@ impl ShardReplicas {
         Ok(payloads.into_iter().map(|payload| payload.map(ByteBuf::from)).collect())
     }
 
-    /// Reads only applied entries, because later ones may still be overwritten. Leaves out the
-    /// commands that changed nothing.
+    /// Reads log entries from this node's replica. Only applied entries are read, because later
+    /// ones may still be overwritten. Commands that changed nothing are left out.
     async fn read_local_log(self, request: ReadLog) -> Result<Payloads<Bytes>, String> {
         let group = GroupId(request.group);
         let Range { start, end } = request.indexes;

@@ -5,11 +5,11 @@
 //!
 //! * A backup exists when its manifest does, and the manifest is written last.
 //! * A chunk appears under its name only when it is complete and durable.
-//! * A chunk is read back after it is written. An existing one with its name is rewritten if it is
-//!   corrupt.
+//! * A chunk is read back after it is written. If a chunk with the same name exists already but is
+//!   corrupt, it is rewritten.
 //! * A chunk that a backup or the scrub finds damaged is marked, and no later backup builds on it.
-//! * No chunk that a manifest references is removed, and none at all while there is a manifest that
-//!   the key cannot read, or that has a damaged index or asset list.
+//! * No chunk that a manifest references is removed. No chunk at all is removed while any manifest
+//!   cannot be read with the key, or has a damaged index or asset list.
 
 mod paced;
 
@@ -44,13 +44,17 @@ pub(crate) const MANIFEST_FILE: &str = "manifest.json";
 pub(crate) const MAC_FILE: &str = "manifest.mark";
 /// Suffix of a file that is still being written.
 const TEMP_SUFFIX: &str = ".part";
-/// Suffix of an empty file that marks a chunk as damaged. The chunk itself stays, because the mirror
-/// would otherwise delete its intact copy.
+/// Suffix of an empty file that marks a chunk as damaged.
+///
+/// The damaged chunk itself is not deleted. If it were, the next synchronization with the mirror in
+/// the object store would delete the mirror's intact copy too.
 const DAMAGED_SUFFIX: &str = ".damaged";
 const ZSTD_LEVEL: i32 = 1;
 /// A backup leaves a tenth of its disk or `MIN_FREE_BYTES` free, whichever is less, because the
-/// journal may be on the same disk. A tenth is twice the journal's low-space threshold, and 2 GiB
-/// is what a busy hour writes.
+/// journal may be on the same disk.
+///
+/// A tenth is twice the threshold at which the journal considers the disk low on space. The 2 GiB
+/// of `MIN_FREE_BYTES` are what is written in a busy hour.
 const MIN_FREE_DIVISOR: u64 = 10;
 const MIN_FREE_BYTES: u64 = 2 << 30;
 
@@ -60,7 +64,7 @@ pub(crate) struct BackupRepository {
     root: PathBuf,
     key: Arc<ContentKey>,
     marks_damage: bool,
-    /// Set in a restore that skips damaged chunks.
+    /// The record of what was lost. It is set only in a restore that skips damaged chunks.
     losses: Option<Arc<Mutex<Losses>>>,
     activity: Arc<Mutex<Activity>>,
 }
@@ -105,15 +109,16 @@ pub fn list(root: &Path) -> Result<Vec<ListedBackup>, Error> {
                         decode_manifest(&bytes).map_err(Error::from_manifest_decode(&path))
                     })
                     .and_then(|manifest| check_id(manifest, &id, &path));
-                // An unreadable manifest sorts right after its predecessor by name.
+                // An unreadable manifest has no start time. Sort it right after the backup that
+                // precedes it by name.
                 started_at_ms =
                     manifest.as_ref().map_or(started_at_ms, |readable| readable.started_at_ms);
                 listed.push((started_at_ms, ListedBackup { id, manifest }));
             }
         }
     }
-    // Sort by start time, not by name. A name may come from a clock that was ahead, while start
-    // times follow the log archive and always ascend.
+    // Sort by start time, not by name. A name may come from a clock that was ahead. Start times are
+    // taken from the log archive, whose times always ascend.
     listed.sort_by_key(|(started_at_ms, _)| *started_at_ms);
     Ok(listed.into_iter().map(|(_, listed)| listed).collect())
 }
@@ -139,7 +144,8 @@ pub(crate) fn list_ids(root: &Path) -> Result<Vec<BackupId>, Error> {
     Ok(list(root)?.into_iter().map(|listed| listed.id).collect())
 }
 
-/// Returns whether the error means that the file does not exist, as for `chunks/manifest.json` or
+/// Returns whether the error means that the file does not exist. That includes looking for a
+/// manifest under an entry that is not a backup, as in `chunks/manifest.json` or
 /// `LOCK/manifest.json`.
 fn is_absent(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
@@ -191,7 +197,8 @@ impl BackupRepository {
         self.losses.is_some() && error.is_damage()
     }
 
-    /// Records what is `lost` if the restore [skips](Self::skips) `error`, and returns it otherwise.
+    /// If the restore [skips](Self::skips) `error`, records the loss, with `lost` as the
+    /// description of what is missing. Otherwise returns the error.
     pub(crate) fn skip(&self, error: Error, lost: impl Into<String>) -> Result<(), Error> {
         let Some(losses) = self.losses().filter(|_| error.is_damage()) else { return Err(error) };
         losses.lock().add_file(&error, lost.into());
@@ -207,7 +214,8 @@ impl BackupRepository {
         &self.root
     }
 
-    /// Returns the size of a backup, and of the part that this handle has written.
+    /// Returns the total size of a backup's chunks, and the size of those that were newly written
+    /// through this handle.
     pub(crate) fn totals(&self, manifest: &Manifest) -> Result<BackupTotals, Error> {
         let mut sizes = BTreeMap::new();
         self.visit_chunks([manifest], |chunk| _ = sizes.insert(chunk.name, chunk.bytes))?;
@@ -254,13 +262,14 @@ impl BackupRepository {
             }
             self.activity.lock().written.insert(name);
         }
-        // An attempt that crashed may have left the file without syncing its directory.
+        // Sync the chunk's directory even if the chunk was already stored. An earlier attempt may
+        // have written the file and crashed before syncing the directory.
         self.activity.lock().unsynced_dirs.extend(path.parent().map(Path::to_owned));
         self.unmark(name)?;
         Ok(ChunkRef { name, bytes, sha256: sha256(&ciphertext) })
     }
 
-    /// Reads a chunk, and removes its mark of damage unless that fails.
+    /// Reads a chunk. If that succeeds, removes the marker that flags the chunk as damaged.
     pub(crate) fn unmark_if_intact(&self, chunk: &DataChunkRef) -> Result<(), Error> {
         self.read(chunk)?;
         self.unmark(chunk.name)
@@ -378,8 +387,11 @@ impl BackupRepository {
         Ok(manifest)
     }
 
-    /// Reads, verifies and decrypts a chunk that a manifest references. Unlike [`Self::read`], it
-    /// also compares the SHA-256, and marks nothing: no backup reuses such a chunk unread.
+    /// Reads, verifies and decrypts a chunk that a manifest references.
+    ///
+    /// Unlike [`Self::read`], it also compares the SHA-256, and never marks the chunk as damaged.
+    /// The mark only keeps later backups from reusing a chunk unread, and no backup reuses this
+    /// kind of chunk without reading it.
     pub(crate) fn get(&self, chunk: &ChunkRef) -> Result<Chunk, Error> {
         let ciphertext = self.read_ciphertext(chunk.name, chunk.bytes)?;
         if sha256(&ciphertext) != chunk.sha256 {
@@ -391,8 +403,11 @@ impl BackupRepository {
         self.decrypt(chunk.name, &ciphertext)
     }
 
-    /// Reads, verifies and decrypts a chunk that another chunk references, without a SHA-256.
-    /// Backups reuse such chunks unread, so a paced handle marks one that is damaged.
+    /// Reads, verifies and decrypts a chunk that another chunk references. Such a reference has no
+    /// SHA-256.
+    ///
+    /// Backups reuse such chunks without reading them. So if this handle belongs to a
+    /// `PacedRepository`, it marks a chunk that it finds damaged.
     pub(crate) fn read(&self, chunk: &DataChunkRef) -> Result<Chunk, Error> {
         let ciphertext = self.read_ciphertext(chunk.name, chunk.bytes);
         let result = ciphertext.and_then(|ciphertext| self.decrypt(chunk.name, &ciphertext));
@@ -486,15 +501,15 @@ impl BackupRepository {
         decode_chunk(encoded).map_err(|error| damaged(&error))
     }
 
-    /// Removes backups of this key until `keep` remain, then every unreferenced chunk. Returns the
-    /// number of backups removed. The caller must hold the lock.
+    /// Removes backups that were made with this key until `keep` remain, and then removes every
+    /// unreferenced chunk. Returns the number of backups removed. The caller must hold the lock.
     ///
     /// Backups are removed in this order:
     ///
-    /// 1. Those dated after `now_ms`. A clock was ahead, and until that time they would count as
-    ///    the newest and displace more recent ones.
-    /// 2. The first one that another followed within `min_gap_ms`, so that a burst of backups does
-    ///    not displace a week of history.
+    /// 1. Those dated after `now_ms`, which were taken while a clock was ahead. Until their date
+    ///    arrives, they would count as the newest and displace backups that are really more recent.
+    /// 2. The oldest one whose successor was taken less than `min_gap_ms` later, so that a burst of
+    ///    backups does not displace a week of history.
     /// 3. The oldest.
     pub(crate) fn prune(&self, keep: usize, min_gap_ms: u64, now_ms: u64) -> Result<usize, Error> {
         let ids = list_ids(&self.root)?;
@@ -537,7 +552,8 @@ impl BackupRepository {
     pub(crate) fn prune_before(&self, before_ms: u64) -> Result<usize, Error> {
         let readable = self.readable_manifests()?;
         let kept = readable.iter().filter(|it| it.started_at_ms >= before_ms).count();
-        // A crash after the removal of a manifest leaves its chunks.
+        // Remove unreferenced chunks even if no backup is pruned now. An earlier crash just after
+        // the removal of a manifest may have left its chunks behind.
         if kept == list_ids(&self.root)?.len() && self.root.join(CHUNKS_DIR).exists() {
             self.remove_unreferenced(&readable)?;
         }
@@ -564,7 +580,8 @@ impl BackupRepository {
         self.visit_reachable_chunks(manifests, visit).into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Like [`Self::visit_chunks`], but returns the error of each index or list that it skipped.
+    /// Like [`Self::visit_chunks`], but skips an index or asset list that cannot be read, instead
+    /// of failing. Returns the errors of those that it skipped.
     pub(crate) fn visit_reachable_chunks<'a>(
         &self,
         manifests: impl IntoIterator<Item = &'a Manifest>,
@@ -601,7 +618,8 @@ impl BackupRepository {
         Ok(names)
     }
 
-    /// Returns the chunks that this handle has written. None had an intact copy before.
+    /// Returns the chunks that this handle has written. A chunk for which an intact copy already
+    /// existed is not included.
     pub(crate) fn written_chunks(&self) -> BTreeSet<ChunkName> {
         self.activity.lock().written.clone()
     }
@@ -656,22 +674,28 @@ impl BackupRepository {
     }
 }
 
-/// Returns when a backup was taken. After a clock was ahead, start times follow the log archive's
-/// future times, a millisecond apart, while end times come from the current clock. The earlier of
-/// the two is used.
+/// Returns when a backup was taken: the earlier of its start time and its end time.
+///
+/// The start time can be wrong, because it is taken from the log archive, whose times never go
+/// back. Once a clock has been ahead, the archive has times in the future, and later start times
+/// continue from those, a millisecond apart. End times always come from the current clock.
 fn effective_time_ms(result: &Result<Manifest, Error>) -> u64 {
     result.as_ref().map_or(0, |manifest| manifest.started_at_ms.min(manifest.ended_at_ms))
 }
 
 /// Returns the index of the first of `times` (oldest first) whose successor is less than
-/// `min_gap_ms` later. Never selects the last two, for which the log archive is retained.
+/// `min_gap_ms` later.
+///
+/// Never selects one of the last two backups, because the log archive is retained for those.
 fn first_closely_followed(times: &[u64], min_gap_ms: u64) -> Option<usize> {
     let (_, older) = times.split_last()?;
     older.windows(2).position(|pair| pair[1].abs_diff(pair[0]) < min_gap_ms)
 }
 
-/// Encodes a chunk, and compresses it unless it is asset data, which mostly is compressed already, or
-/// log entries, which are kept only briefly.
+/// Encodes a chunk and compresses it.
+///
+/// Two kinds of chunk are not compressed: asset data, because most of it is compressed already, and
+/// log entries, because they are kept only briefly.
 fn compress(chunk: &Chunk) -> std::io::Result<Bytes> {
     let encoded = encode_chunk(chunk);
     if matches!(chunk, Chunk::AssetData(_) | Chunk::Entries(_)) {
@@ -681,7 +705,8 @@ fn compress(chunk: &Chunk) -> std::io::Result<Bytes> {
     Ok([&[KIND_COMPRESSED], &frame[..]].concat().into())
 }
 
-/// Stops one byte after the maximum size of a chunk, which decoding then refuses.
+/// Decompresses a chunk. The output is cut off one byte past the maximum size of a chunk, so that
+/// decoding then refuses an oversized one.
 fn decompress(plaintext: Bytes) -> std::io::Result<Bytes> {
     let [KIND_COMPRESSED, frame @ ..] = &plaintext[..] else { return Ok(plaintext) };
     let mut encoded = Vec::new();

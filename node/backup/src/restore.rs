@@ -5,8 +5,8 @@
 //! and durable. Until then the data is in a staging subdirectory, see `staging`. Both operations
 //! share one code path, so `verify` accepts exactly what `restore` would prepare.
 //!
-//! The check follows references between shards, so every node rebuilds all shards, and then deletes
-//! those that are not placed on it.
+//! The consistency check follows references between shards, so it needs all of them. Every node
+//! therefore rebuilds all shards, and then deletes those that are not placed on it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -64,8 +64,10 @@ pub struct RestoreSource {
 pub struct RestoreOptions<'a> {
     /// Overrides the cluster name in the node's configuration.
     pub cluster: Option<&'a str>,
-    /// Performs every step except moving the data into place, then removes the data. That needs the
-    /// same time and disk space, and returns the same result without credentials.
+    /// Performs every step except moving the data into place, then removes the data.
+    ///
+    /// A dry run needs the same time and disk space as a real restore. It returns the same result,
+    /// except that the result has no credentials.
     pub dry_run: bool,
     /// Goes on without the chunks that are damaged or missing, and reports the [`Losses`].
     pub skip_damaged: bool,
@@ -92,7 +94,7 @@ pub struct RestoreResult {
     pub at_ms: u64,
     /// The new node.
     pub node: PreparedNode,
-    /// What was lost with the damaged chunks that were skipped.
+    /// The data that was lost because damaged chunks were skipped.
     pub losses: Losses,
 }
 
@@ -140,8 +142,8 @@ impl RestorePlan {
         self.replay.until_ms().unwrap_or(self.manifest.started_at_ms)
     }
 
-    /// Returns the time of the restore's audit log entry, which is not before any entry in the
-    /// restored state.
+    /// Returns the timestamp for the restore's audit log entry. It is never earlier than any entry
+    /// in the restored state.
     pub(crate) fn bootstrap_at_ms(&self) -> u64 {
         self.at_ms().max(self.manifest.ended_at_ms)
     }
@@ -150,8 +152,8 @@ impl RestorePlan {
         BackupReader { repo: &self.repo, manifest: &self.manifest }
     }
 
-    /// Verifies the data of all assets. Writes those that `config` places on `node` to `blobs`, if
-    /// that is given.
+    /// Verifies the data of all assets. If `blobs` is given, also writes to it the data of the
+    /// assets that `config` places on `node`.
     pub(crate) fn restore_assets(
         &self,
         blobs: Option<&BlobStore>,
@@ -240,7 +242,7 @@ pub fn verify(source: &RestoreSource, scratch: &Path) -> Result<VerifyResult, Er
         admission: AdmissionState::default(),
         at_ms: plan.bootstrap_at_ms(),
     };
-    // It may share its memory limit with a running node.
+    // Keep the cache small, because this process may share its memory limit with a running node.
     let block_cache_bytes = Some((runtime::memory::limit_bytes() / 256).clamp(1 << 20, 16 << 20));
     let storage = config::StorageConfig { block_cache_bytes, ..Default::default() };
     let dir = scratch.join(format!("synod-verify-{}", std::process::id()));
@@ -269,7 +271,8 @@ pub fn verify(source: &RestoreSource, scratch: &Path) -> Result<VerifyResult, Er
 ///
 /// Without `cluster.nodes`, the result is a single-node cluster that other nodes can join, as after
 /// `synod init`. With it, this node is one of the listed bootstrap nodes. Each of them restores the
-/// same backup with its own config file, and a node that did not must join the others instead.
+/// same backup with its own config file. A node that has not restored the backup must join the
+/// others instead.
 ///
 /// # Errors
 /// If the backup is unreadable, damaged or inconsistent, the directory is not empty, or the new
@@ -316,10 +319,12 @@ impl NewNode<'_> {
         let existed = config.data.exists();
         let (dir, _lock) = staging::create(&config.data)?;
         let data = std::mem::replace(&mut config.data, dir);
-        // The node may run as a different user than the restore.
+        // The restore may run as a different OS user than the node will, so the new files must get
+        // the right owner.
         let prepared = run_and_restore_ownership(&data, || self.stage(&config, rebuild));
         let mut prepared = prepared.inspect_err(|_| {
-            // If this fails, no node starts from the leftovers and the next restore removes them.
+            // Ignore a failure to roll back. No node can start from the leftover files, and the
+            // next restore removes them.
             let _ = staging::roll_back(&data);
         })?;
         if self.dry_run {
@@ -362,7 +367,8 @@ impl NewNode<'_> {
         if !report.problems.is_empty() {
             return Err(Error::Damaged { what: report.problems.join("; ") });
         }
-        // The cluster is bootstrapped, and its state now holds the CA key.
+        // The bootstrap state is no longer needed: the cluster is bootstrapped, and its replicated
+        // state now holds the CA key.
         identity::BootstrapState::remove(config);
         let data = self.config.data.clone();
         let cluster = config.cluster.id.clone();
@@ -380,8 +386,9 @@ impl NewNode<'_> {
         let at_ms = self.at_ms;
         if config.is_static_cluster() {
             let nodes = config.cluster.nodes.iter().map(identity::bootstrap_node).collect();
-            // No operator claim, because its expiry would differ between the bootstrap nodes. The
-            // existing operators are restored and can invite others.
+            // Do not create the one-time secret with which a first operator claims the cluster. Its
+            // expiry would differ between the bootstrap nodes, which must all prepare the same
+            // state. The existing operators are restored and can invite others.
             let ca = boot::load_ca_key(config).map_err(|error| refused(&error))?;
             let backup_key = self.key_file.map(identity::backup_key::read).transpose();
             let backup_key = backup_key.map_err(|error| refused(&error))?;
@@ -409,8 +416,10 @@ impl NewNode<'_> {
 }
 
 /// Checks the state, deletes the shards that are not placed on `node`, and initializes the logs of
-/// the other groups. The logs come last, because a log that starts at an index implies that the
-/// state before it is durable.
+/// the remaining groups.
+///
+/// The logs are created last, because a log that starts at an index implies that the state before
+/// that index is durable.
 fn check_and_create_logs(
     storage: &NodeStorage,
     rebuilt: &RebuiltState,
@@ -478,16 +487,19 @@ pub(crate) fn plan_with_repository(
         to_ms = LogReplay::intact_until_ms(&repo, &manifest, to_ms)?;
     }
     let replay = LogReplay::plan(&repo, &manifest, to_ms)?;
-    // Use the time actually reached: other bootstrap nodes are given that time and must select the
-    // same plan.
+    // From here on, use the time that the replay actually reaches instead of the requested time.
+    // The other bootstrap nodes are told to restore to that time, and they must select the same
+    // plan as this node.
     let at_ms = replay.until_ms().unwrap_or(to_ms);
     let earlier = plan_from_earlier_backup(source, &repo, &manifest, at_ms)?;
     Ok(earlier.unwrap_or(RestorePlan { repo, manifest, replay, key_file: source.key.clone() }))
 }
 
-/// Plans from the previous backup if `unfinished` was still running at `to_ms` and so contains
-/// later writes. The previous backup plus the log gives the exact state. Returns `None` if that is
-/// unnecessary or the archive does not reach far enough.
+/// Plans the restore from the previous backup, if the backup `unfinished` was still running at
+/// `to_ms`.
+///
+/// Such a backup contains writes from after `to_ms`, whereas the previous backup plus the log gives
+/// the exact state. Returns `None` if this is unnecessary or the archive does not reach far enough.
 fn plan_from_earlier_backup(
     source: &RestoreSource,
     repo: &BackupRepository,
@@ -510,8 +522,10 @@ fn plan_from_earlier_backup(
     }))
 }
 
-/// Returns the newest backup at or before the target time. An unreadable backup is selected too, so
-/// that its error is reported instead of an older state being restored silently.
+/// Returns the newest backup at or before the target time.
+///
+/// A backup with an unreadable manifest is not skipped. If it is the newest, its error is reported
+/// instead of an older state being restored silently.
 fn newest_backup_id(source: &RestoreSource) -> Result<BackupId, Error> {
     let in_time = |listed: &repository::ListedBackup| match (&listed.manifest, source.to_ms) {
         (Ok(manifest), Some(to)) => manifest.started_at_ms <= to,

@@ -1,19 +1,22 @@
 //! Makes the rows of a restore usable after it has skipped damaged chunks.
 //!
-//! A chunk holds a range of keys, which starts and ends anywhere. It may hold messages 200 to 900
-//! of one conversation, or the members of a group but not its messages. A node cannot serve such
-//! remains, because its state machines rely on rows that agree with each other. So:
+//! A chunk holds a range of keys, which can start and end anywhere. It may hold messages 200 to 900
+//! of one conversation, or the members of a group but not its messages. A node cannot serve the
+//! rows that remain without such a chunk, because its state machines rely on rows that agree with
+//! each other. So:
 //!
 //! * A lost message is replaced by a notice, and the hash chain is computed again from there.
-//! * A conversation whose other rows disagree is removed.
+//! * A conversation is removed if its rows other than the messages are inconsistent.
 //! * A user keeps what is left of their conversation list, unless the account itself is lost.
 //! * A shard that has lost its own state gets an empty outbox and event feed.
 //!
-//! If the chunk belongs to an incremental backup, its rows are restored as the earlier backups have
-//! them. Those cannot bring back erased text, because an erasure also removes the row from them (see
-//! `layers`). A message whose deletion was in the chunk thus counts as lost.
+//! If the chunk belongs to an incremental backup, its rows are restored in the older version that
+//! the earlier backups have. This cannot bring back erased text, because an erasure also removes
+//! the row from the earlier layers (see `layers`). So if the damaged chunk held a message's
+//! deletion, no version of that message remains, and it counts as lost.
 //!
-//! The result depends only on the rows, so all bootstrap nodes that skip the same chunks agree.
+//! The result depends only on the rows, so all bootstrap nodes that skip the same chunks get the
+//! same state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
@@ -70,15 +73,17 @@ pub(crate) fn salvage_rows(
 
 /// Returns whether a command from the archived log may be applied despite `gaps`.
 ///
-/// A conversation that lacks rows may refuse a message that the original accepted, and then numbers
-/// all later ones differently. A deletion would hit the wrong message, and leave the right one.
+/// A command is not applied to a conversation that may lack rows. Such a conversation may refuse a
+/// message that it originally accepted. All later messages would then get different seqs, so a
+/// replayed deletion would delete the wrong message and leave the right one.
 pub(crate) fn can_replay(gaps: &[RowGap], command: &Command) -> bool {
     match command {
         Command::Conversation { id, .. } | Command::Import { id, .. } => !gaps
             .iter()
             .any(|gap| gap.kind == RowKind::Conversations && gap.slots.contains(&id.slot())),
-        // It refers to items by number, and the numbers differ once a command is left out. The
-        // items are delivered again instead, which is harmless.
+        // `OutboxDone` refers to outbox items by number, and the numbers shift once any command is
+        // left out. So skip it if there is any gap. The items are then delivered again, which is
+        // harmless.
         Command::OutboxDone(_) => gaps.is_empty(),
         _ => true,
     }
@@ -137,8 +142,8 @@ fn salvage_conversations(tables: &dyn Tables, slot: u16, losses: &mut Losses) ->
     Ok(())
 }
 
-/// Returns whether the rows that are loaded with a conversation have the properties that
-/// [`chat::Conversation::assert_invariants`] requires across rows.
+/// Returns whether a conversation's head agrees with the other rows that are loaded with it, as
+/// [`chat::Conversation::assert_invariants`] requires.
 fn state_agrees_with_head(
     tables: &dyn Tables,
     id: ConversationId,
@@ -189,7 +194,8 @@ fn replace_lost_messages(
     let mut chain = match tables.get(&keys::chain_checkpoint(id))? {
         Some(checkpoint) => row::decode_chain_checkpoint(&checkpoint).map_err(undecodable)?,
         None if head.expired == Seq(0) => Chain::default(),
-        // Nothing is left to verify a lost checkpoint with, so any value will do.
+        // The checkpoint with the hash chain's value after the expired messages is lost. No data
+        // remains against which the checkpoint could be verified, so any value will do.
         None => {
             put_row(tables, keys::chain_checkpoint(id), row::encode_chain_checkpoint(&head.chain))?;
             head.chain
@@ -219,8 +225,10 @@ fn replace_lost_messages(
     Ok(replaced)
 }
 
-/// The real sender is unknown. A group's notice comes from the group itself, as the messages of the
-/// application's backend do. A direct conversation has no sender but its two users.
+/// Builds the notice that replaces a lost message, whose real sender is unknown.
+///
+/// In a group, the notice is sent by the group itself, like the messages of the application's
+/// backend. In a direct conversation, the sender has to be one of its two users.
 fn lost_message_notice(
     conversation: ConversationId,
     head: &ConversationHead,
@@ -247,7 +255,8 @@ fn lost_message_notice(
     })
 }
 
-/// Returns the conversation without which a row must not exist.
+/// Returns the conversation that a row belongs to, if the row is of a kind that must not exist
+/// without its conversation.
 fn conversation_of(key: &Key) -> Option<ConversationId> {
     match key {
         Key::Head(id)
@@ -284,11 +293,13 @@ fn conversation_of(key: &Key) -> Option<ConversationId> {
     }
 }
 
-/// Removes the rows of the users whose accounts are lost, and what the others may have only in part:
-/// the queues of their push registrations, and the indexes of their lists, which it derives again.
+/// Removes all rows of the users whose accounts are lost.
+///
+/// For the other users, removes the data that may be incomplete: the queues of their push
+/// registrations, and the indexes of their conversation lists. The indexes are then derived again.
 fn salvage_users(tables: &dyn Tables, slot: u16) -> Result<(), Error> {
     let mut users = Vec::new();
-    // The rows of one user follow their account.
+    // In key order, a user's other rows come right after their account row.
     let mut kept = Bytes::new()..Bytes::new();
     for_each_row(tables, keys::users_from(slot, ""), |raw, key, _| match key {
         Key::User(user) => {
@@ -339,7 +350,8 @@ fn reindex_list(tables: &dyn Tables, user: &UserId) -> Result<(), Error> {
     Ok(())
 }
 
-/// Visits the raw key, the parsed key and the value of each row, as they were before the first visit.
+/// Visits the raw key, the parsed key and the value of each row. Changes made during the iteration
+/// are not visible to it.
 fn for_each_row(
     tables: &dyn Tables,
     range: Range<Bytes>,

@@ -33,11 +33,11 @@ pub use journal::scrub_journal;
 
 /// Every row should be checked within this time.
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Target duration of a round over all slots. The rest of the day is slack for large slots near the
-/// end.
+/// Target duration of a round over all slots. The remaining hour of the day is slack, in case large
+/// slots near the end of the round take longer than planned.
 const ROUND_DURATION: Duration = Duration::from_secs(23 * 60 * 60);
-/// Minimum duration of a round, however late it is: a node that was down has other things to catch
-/// up on.
+/// The minimum duration of a round, even if it is far behind schedule. A node that was down has
+/// other work to catch up on, so the scrub must not rush.
 const ROUND_DURATION_MIN: Duration = Duration::from_secs(4 * 60 * 60);
 /// Progress is saved after this many slots, which bounds the work repeated after a crash.
 const CHECKPOINT_SLOTS: u16 = 64;
@@ -103,7 +103,8 @@ async fn save_progress(tables: &Arc<dyn Tables>, progress: ScrubProgress) {
 fn advance(progress: ScrubProgress, now: Timestamp) -> ScrubProgress {
     let slot = progress.slot + 1;
     if slot < chat::SLOTS {
-        // If the clock jumped back, a start time in the future would stall the round.
+        // If the clock has jumped back, the round's start time may be in the future, which would
+        // stall the round. So limit it to the current time.
         return ScrubProgress { slot, started_at: progress.started_at.min(now) };
     }
     metrics::counter!("synod_scrub_rounds_total").increment(1);
@@ -145,7 +146,8 @@ pub(crate) async fn scrub_slot(
     };
     let mut result = check().await;
     if result.as_ref().is_err_and(StoreError::is_damage) {
-        // The tables have noted the damage. It is repaired and reported without the scrub's help.
+        // The table engine has already recorded the damage, which is repaired and reported
+        // elsewhere. Only count it here.
         return metrics::counter!("synod_scrub_corruptions_total").increment(1);
     }
     if has_problems(&result) {
@@ -175,7 +177,8 @@ pub(crate) async fn scrub_slot(
     }
 }
 
-/// Reads the outboxes, the event feeds and the audit log, so that the tables find any damage there.
+/// Reads the outboxes, the event feeds and the audit log, so that the table engine detects any
+/// damage in them.
 async fn scrub_rows_without_slot(tables: &Arc<dyn Tables>) {
     let tables = Arc::clone(tables);
     let read_all = move || {
@@ -189,7 +192,8 @@ async fn scrub_rows_without_slot(tables: &Arc<dyn Tables>) {
     }
 }
 
-/// A read error counts as `false`: the following check reports it.
+/// Returns whether a snapshot is being installed. A read error counts as `false`, because the check
+/// that follows reports it.
 async fn is_installing_snapshot(tables: &Arc<dyn Tables>) -> bool {
     let tables = Arc::clone(tables);
     blocking(move || is_installing(&*tables)).await.unwrap_or(false)

@@ -50,11 +50,12 @@ const OVERSIZED_ARCHIVE_DELAY: Duration = Duration::from_secs(60);
 /// Backoff range for scheduled backups after a failure. It goes up to an hour because each attempt
 /// may read all data.
 const RETRY_DELAY_MS: RangeInclusive<u64> = 30_000..=3_600_000;
-/// How often a backup starts again because a shard was split or a chunk is damaged.
+/// How many times a backup may start over because a shard was split or a chunk is damaged.
 const RESTARTS_MAX: u32 = 3;
-/// The pause in which a split can finish.
+/// How long a backup waits before it starts over, so that a split can finish.
 const SPLIT_PAUSE: Duration = Duration::from_secs(2);
-/// How many backup ids are remembered besides those in the directory.
+/// How many recently used backup ids are remembered, in addition to the ids of the backups in the
+/// directory.
 const RECENT_IDS_MAX: usize = 1024;
 
 /// The dependencies of [`BackupService`].
@@ -92,7 +93,8 @@ struct ServiceInner {
     /// Serializes changes to the log archive, and caches the file index of its mirror once that is
     /// known.
     archive: tokio::sync::Mutex<Option<mirror::FileIndex>>,
-    /// Held by a step of the scrub, and by whatever adds or removes backups. Taken before `archive`.
+    /// Held during a step of the scrub, and by any task that adds or removes backups. Lock it
+    /// before `archive`.
     scrub: tokio::sync::Mutex<()>,
     /// The last archived log index of each group, as far as this process knows.
     archived_indexes: Mutex<BTreeMap<GroupId, u64>>,
@@ -112,15 +114,19 @@ struct RunState {
     retry_at: Option<Instant>,
     /// The start of the newest stored backup, in Unix milliseconds, when the directory was last read.
     newest_at_ms: Option<u64>,
-    /// The ids in the directory when it was last read, and recent ones: a failed backup is not
-    /// listed, and a pruned one may still be in the mirror.
+    /// The ids that were in the directory when it was last read, plus recently used ids.
+    ///
+    /// Recent ids are remembered because a failed backup is not in the directory's list, and a
+    /// pruned one may still be in the mirror.
     used_ids: BTreeSet<BackupId>,
     damage: DirectoryDamage,
 }
 
 impl RunState {
-    /// Names a backup after the first free second from `at_ms` on. A backup can take less than a
-    /// second and a clock can step back, but no backup may replace another.
+    /// Allocates a backup id from the first second at or after `at_ms` that no other id uses.
+    ///
+    /// A new backup must never replace another, even though a backup can take less than a second
+    /// and a clock can step back.
     fn allocate_id(&mut self, mut at_ms: u64, node: u64) -> BackupId {
         loop {
             let id = format!("{}-n{node}", time::compact(at_ms));
@@ -198,7 +204,7 @@ impl BackupService {
     /// Starts a backup, unless one is running or the last one has failed recently.
     pub fn start_unless_failing(&self) {
         if self.0.state.lock().remaining_backoff().is_zero() {
-            // Fails only if one is running.
+            // `start` fails only if a backup is already running.
             let _ = self.start();
         }
     }
@@ -221,8 +227,9 @@ impl BackupService {
         let stop = deps.stop.clone();
         let name = id.clone();
         tokio::spawn(async move {
-            // Catch panics: a backup that never finishes would block all later ones, and one that
-            // stopped the node would do so whenever a backup is due.
+            // Catch panics, for two reasons. A backup that never reported its end would block all
+            // later ones. And if the panic stopped the node, the node would stop again whenever a
+            // backup is due.
             let result = AssertUnwindSafe(Box::pin(this.take_backup(&name, at.0))).catch_unwind();
             let result = stop.run_until_cancelled(result).await;
             let panicked = |_| {
@@ -235,7 +242,8 @@ impl BackupService {
         Ok(id)
     }
 
-    /// Takes a backup that does not build on the damage that its share of the scrub finds.
+    /// Runs this backup's share of the scrub, and then takes the backup. The backup thus does not
+    /// reuse any chunk that the scrub has found damaged.
     async fn take_backup(&self, id: &BackupId, at_ms: u64) -> Result<(), Error> {
         let _guard = self.0.scrub.lock().await;
         Box::pin(self.scrub_for_backup()).await;
@@ -244,9 +252,8 @@ impl BackupService {
         result
     }
 
-    /// Takes a backup. If the disk is full, removes the archive segments that only older backups
-    /// than the newest need, and retries once. A successful backup would remove those segments
-    /// anyway.
+    /// Takes a backup. If the disk is full, removes the archive segments that the newest backup
+    /// does not need, and retries once. A successful backup would remove those segments anyway.
     async fn take_backup_with_retries(&self, id: &BackupId, at_ms: u64) -> Result<(), Error> {
         let start = || BackupStart { id: id.clone(), at_ms };
         let mut result = Box::pin(self.try_take_backup(start())).await;
@@ -256,7 +263,7 @@ impl BackupService {
                     tracing::info!(backup = %id, "the backup starts again because a shard was split");
                     tokio::time::sleep(SPLIT_PAUSE).await;
                 }
-                // The chunk is marked now, so the next attempt does without it.
+                // The chunk is now marked as damaged, so the next attempt does not reuse it.
                 Err(Error::Damaged { what }) => {
                     tracing::warn!(backup = %id, what, "the backup starts again without a damaged chunk");
                 }
@@ -276,7 +283,9 @@ impl BackupService {
 
     async fn try_take_backup(&self, start: BackupStart) -> Result<(), Error> {
         let capture = self.new_capture()?;
-        // Replay on top of a backup requires the archive to reach the backup's start time.
+        // Archive the log first, and use the time that the archive reaches as the backup's start
+        // time. The log can be replayed on top of a backup only if the archive reaches that
+        // backup's start time.
         let at_ms = self.archive_log().await.unwrap_or(start.at_ms);
         let start = BackupStart { id: start.id, at_ms };
         let repo = self.open_repository().await?;
@@ -357,8 +366,8 @@ impl BackupService {
         Ok(Some(objects.with_prefix(&format!("n{}", config.node))))
     }
 
-    /// Returns the path of the file that records the newest mirrored backup. Asking the object
-    /// store would mean listing every chunk.
+    /// Returns the path of the file that records the newest mirrored backup. Without this file,
+    /// finding that backup would mean listing every chunk in the object store.
     fn mirror_marker_path(&self) -> PathBuf {
         let config = &self.0.deps.config;
         config.backup.dir(&config.data).join(format!("copied.n{}", config.node))
@@ -411,8 +420,11 @@ impl BackupService {
         })
     }
 
-    /// Takes a backup whenever one is due while this node leads the metadata group, and removes
-    /// those that are superseded by later ones on any node. Also scrubs this node's backups.
+    /// Runs the backup schedule. Takes a backup whenever one is due while this node leads the
+    /// metadata group.
+    ///
+    /// It also removes this node's backups once later backups on any node have superseded them, and
+    /// scrubs this node's backups.
     pub async fn run_schedule(self) {
         futures::future::join(Box::pin(self.take_due_backups()), Box::pin(self.run_scrubber()))
             .await;
@@ -437,7 +449,8 @@ impl BackupService {
                 tracing::warn!(%error, "cannot remove superseded backups; trying again later");
             }
             if self.time_until_next(&times).await.is_some_and(|next| next.is_zero()) {
-                // Fails only if a requested backup has just started.
+                // Ignore the error. `start` fails only if a backup that someone requested has just
+                // started.
                 let _ = self.start();
             }
         }
@@ -451,11 +464,12 @@ impl BackupService {
             return None;
         }
         let has_gap = self.has_archive_gap(newest_start_ms(times)).await;
-        // After a gap in the archive, new writes are only restorable from the next backup on, so
-        // take it sooner. The same holds if the newest backup is damaged.
+        // If the log archive has a gap, the writes after the gap cannot be restored until there is
+        // a new backup, so take one sooner. Do the same if the newest backup is damaged.
         let is_urgent = has_gap || self.0.state.lock().damage.affects_newest;
         let interval = if is_urgent { interval.min(FIRST_BACKUP_DELAY) } else { interval };
-        // Only a backup lets the archive shrink.
+        // The archive can shrink only after a new backup, so take one sooner if the archive is too
+        // large.
         let interval = if self.is_archive_oversized().await {
             interval.min(OVERSIZED_ARCHIVE_DELAY)
         } else {
@@ -534,10 +548,13 @@ fn set_mirrored_gauge(started_at_ms: Option<u64>) {
 /// Returns the time until a backup is due: `interval` after the previous one or, for the first,
 /// shortly after node start.
 fn due_in(times: &[BackupTimes], now_ms: u64, interval: Duration, uptime: Duration) -> Duration {
-    // Ignore future times, so a clock that was once ahead does not postpone backups for years.
-    // After such a jump, start times follow the archive's and stay in the future, while end times
-    // come from the current clock. Using only start times would run backups back to back and prune
-    // the old ones.
+    // Ignore times in the future, so that a clock that was once ahead does not postpone backups for
+    // years.
+    //
+    // After a clock has been ahead, start times stay in the future, because they continue from the
+    // log archive's times. End times come from the current clock. So take the earlier of the two.
+    // If only start times were used, every new backup would be ignored: backups would run back to
+    // back, and the old ones would be pruned.
     let taken_at = times.iter().map(|(started_at_ms, ended_at_ms)| *started_at_ms.min(ended_at_ms));
     match taken_at.filter(|at_ms| *at_ms <= now_ms).max() {
         Some(last) => interval.saturating_sub(Duration::from_millis(now_ms - last)),

@@ -1,9 +1,10 @@
 //! The staging directory in which a restore prepares its data. It lies inside the data directory,
 //! which may be a mount point and so cannot be renamed.
 //!
-//! Invariant: no node starts while `restoring` has any content. Once the data is complete and
-//! durable, its entries are moved up one by one. Their names are recorded first, so the retry of an
-//! interrupted restore removes exactly what was already moved.
+//! Invariant: no node starts while the staging directory, `restoring`, has any content. Once the
+//! data is complete and durable, the directory's entries are moved up into the data directory one
+//! by one. Their names are recorded first, so the retry of an interrupted restore removes exactly
+//! what was already moved.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write as _};
@@ -18,7 +19,8 @@ use super::Error;
 /// The file in the staging directory that lists the entries being moved. It is removed once all of
 /// them are in place.
 const MOVE_LIST_FILE: &str = "moving";
-/// Exists in the root of a file system and does not count as content.
+/// The name of a directory that exists in the root of a file system. A data directory that contains
+/// nothing else counts as empty.
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// Locks the data directory `data`, removes the leftovers of an interrupted restore and creates the
@@ -63,8 +65,8 @@ pub(crate) fn roll_back(data: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         names => names?,
     };
-    // A different user may have written the list, so accept only plain names that cannot escape the
-    // directory.
+    // Another operating system user may have written the list, so it is not trusted. Accept only
+    // plain file names, which cannot refer to anything outside the data directory.
     let is_plain_name =
         |name: &&str| Path::new(*name).file_name().is_some_and(|file_name| file_name == *name);
     for name in names.lines().filter(is_plain_name).filter(|name| !staging.join(name).exists()) {

@@ -310,8 +310,8 @@ async fn scrub_reports_nothing_during_a_slow_snapshot_install() {
     assert_eq!(damages.descriptions(), Vec::<String>::new());
 }
 
-/// Salvages valid tables from which `lost` are missing. Returns the losses and the number of
-/// messages that are left.
+/// Removes the rows with the keys `lost` from valid tables, and then salvages the tables. Returns
+/// the reported losses and the number of messages that are left.
 fn salvage_without(lost: &[Bytes]) -> (Losses, u64) {
     let tables = valid_tables();
     let history = chat::MemberHistory { sent: 5, ..Default::default() };

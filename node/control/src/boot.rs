@@ -118,9 +118,11 @@ pub async fn start_meta_group(
     }
 }
 
-/// The startup check of a bootstrap node whose group 0 log is empty: either the cluster is new, or
-/// the node lost its disk. A voter that has forgotten its votes and entries could cause the loss of
-/// acknowledged writes, so the node does not start the group until it knows which case applies.
+/// The startup check of a bootstrap node whose group 0 log is empty.
+///
+/// Either the cluster is new, or the node has lost its disk. A voter that has forgotten its votes
+/// and entries could cause the loss of acknowledged writes, so the node does not start the group
+/// until it knows which case applies.
 struct EmptyDiskCheck<'a> {
     node: NodeId,
     identity: Fingerprint,
@@ -192,9 +194,12 @@ impl EmptyDiskCheck<'_> {
     }
 }
 
-/// Returns whether a cluster exists, given each other bootstrap node's response, or `None` if that
-/// is unknown. A node without state may have lost its disk too, so any unresponsive node could be
-/// the one that has the cluster's state.
+/// Returns whether a cluster exists, or `None` if that is unknown. `responses` says for each other
+/// bootstrap node whether it has cluster state, or has `None` if it did not respond.
+///
+/// The result is `false` only if all nodes have responded. The nodes that responded without state
+/// may have lost their disks too, and any node that has not responded could be the one that still
+/// has the cluster's state.
 fn is_bootstrapped(responses: &[Option<bool>]) -> Option<bool> {
     if responses.contains(&Some(true)) {
         return Some(true);
@@ -224,7 +229,8 @@ pub async fn register_identity(
             None if config.is_removed(node) => {
                 return Err(IdentityError::Refused(Refusal::NoSuchNode(node).to_string()).into());
             }
-            // The local config predates this node's join.
+            // The local copy of the cluster config does not list this node, because the copy is
+            // from before the node joined. Wait for a newer one.
             None => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
@@ -260,8 +266,8 @@ fn preferred_leader(
     configured.or(first).copied().unwrap_or(NodeId(node))
 }
 
-/// Returns how to start group 0 on this node, and the bootstrap command to propose if it becomes
-/// the leader while there is no cluster.
+/// Returns the mode in which to start group 0 on this node, and the bootstrap command. The node
+/// proposes that command if it becomes the leader while there is no cluster yet.
 fn plan_start(
     config: &Config,
     has_config: bool,
@@ -373,11 +379,12 @@ mod tests {
         let cases: [(&[Option<bool>], Option<bool>); 7] = [
             (&[], Some(false)),
             (&[EMPTY, EMPTY], Some(false)),
-            // The first node and this one may have bootstrapped a cluster before this one lost its
-            // disk.
+            // The node that does not respond and the checking node are a majority. They may have
+            // bootstrapped a cluster before the checking node lost its disk.
             (&[NO_RESPONSE, EMPTY], None),
             (&[NO_RESPONSE, NO_RESPONSE], None),
-            // Likewise three of five nodes, of which two have lost their disks.
+            // Likewise, three of five nodes may have bootstrapped a cluster, and two of them may
+            // have lost their disks since.
             (&[NO_RESPONSE, EMPTY, EMPTY, EMPTY], None),
             (&[EMPTY, HAS_STATE], Some(true)),
             (&[NO_RESPONSE, HAS_STATE], Some(true)),

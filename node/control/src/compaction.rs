@@ -1,13 +1,13 @@
-//! Removes deleted and expired content from this node's files, and returns the space.
+//! Removes deleted and expired content from this node's files, and frees the disk space.
 //!
 //! Applying a deletion only overwrites rows. The old bytes remain in the Raft journal, in the table
 //! engine's files and in the search index. A compaction round removes from all three everything
 //! that was erased before the round began. Each node runs its own rounds and needs no quorum.
 //!
-//! A round starts at least every half of `storage.erase_within_seconds`, which leaves the other
-//! half for the work, and earlier when much of the tables is garbage. Of the tables and the
-//! index it rewrites only the files with erased content.
-//! See decision 0052, and `docs/operations/erasure.md` for what it does not cover.
+//! The time between the starts of two rounds is at most half of `storage.erase_within_seconds`,
+//! which leaves the other half for the work. A round starts earlier if a large part of the tables
+//! is garbage. In the tables and the index, a round rewrites only the files that have erased
+//! content. See decision 0052, and `docs/operations/erasure.md` for what compaction does not cover.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ use store::{RetirementState, StoreError};
 use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The file in the data directory that holds the start of the last complete round, in Unix
-/// milliseconds, so that restarts do not postpone the next one.
+/// The file in the data directory that holds the start time of the last complete round, in Unix
+/// milliseconds. The time is stored so that a restart does not postpone the next round.
 const LAST_ROUND_FILE: &str = "compaction.time";
 /// How often the amount of garbage is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,18 +33,21 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest pause after a failed round.
 const RETRY_MAX: Duration = Duration::from_secs(10 * 60);
-/// Less garbage than this never starts a round early.
+/// A round never starts ahead of schedule if the tables have less garbage than this.
 const GARBAGE_BYTES_MIN: u64 = 16 << 20;
 /// A round starts early when it rewrites at most this many bytes for each byte that it frees.
 const REWRITE_RATIO_MAX: u64 = 4;
 /// Free space that a round needs for new journal segments.
 const JOURNAL_HEADROOM_BYTES: u64 = 128 << 20;
-/// Free space that it needs for one file of the tables. It is little, because a full node that has
-/// given its replicas away must be able to get the space back.
+/// Free space that a round needs to rewrite one file of the tables.
+///
+/// The amount is small, because a node whose disk is full must still be able to compact. That is
+/// how it reclaims the space of the replicas that have moved to other nodes.
 const TABLES_HEADROOM_BYTES: u64 = 16 << 20;
 /// The pause after a round that lacked space.
 const NO_SPACE_RETRY: Duration = Duration::from_secs(20);
-/// Log entries stay at least this long for followers that lag, unless the deadline is too short.
+/// Log entries are kept at least this long for lagging followers, unless
+/// `storage.erase_within_seconds` is too short to allow that.
 const LOG_GRACE_MIN: Duration = Duration::from_secs(60);
 
 /// Removes erased content from the search index.
@@ -122,7 +125,8 @@ impl Compactor {
     pub async fn run(self) {
         let CompactionSchedule { deadline, interval, .. } = self.schedule;
         let mut due = Instant::now() + interval.saturating_sub(self.since_last_round().await);
-        // The erased bytes that the last round covered.
+        // The value that `erased_bytes` had when the last round started. That round has removed
+        // those bytes, so only the increase since then counts as garbage.
         let mut compacted = 0;
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -175,7 +179,8 @@ impl Compactor {
 
     /// Fails unless `needed` bytes can be written without filling the disk, which would stop the node.
     fn require_space(&self, needed: u64) -> Result<(), CompactionError> {
-        // The journal is in the data directory and knows its disk, which may be a simulated one.
+        // Ask the journal for the free space. The journal is stored in the data directory, and it
+        // knows which disk it uses, even if that disk is a simulated one.
         match self.raft.journal().stats().free_bytes {
             Some(free) if free < needed => Err(CompactionError::NoSpace { needed, free }),
             _ => Ok(()),
@@ -188,7 +193,8 @@ impl Compactor {
         retired.or(Err(CompactionError::JournalTimeout))
     }
 
-    /// Closes the journal's segments, purges the entries in them, and waits until they are deleted.
+    /// Closes the journal's current segment files, purges the log entries in them, and waits until
+    /// the files are deleted.
     async fn retire_segments(&self) {
         let journal = self.raft.journal();
         let segment = journal.active_segment();
@@ -203,7 +209,8 @@ impl Compactor {
         }
     }
 
-    /// The time since the last round began. Starts counting now on a new data directory.
+    /// Returns the time since the last round began. A new data directory has no such time yet, so
+    /// the current time is recorded and the result is zero.
     async fn since_last_round(&self) -> Duration {
         let now = self.clock.now();
         let path = self.data.join(LAST_ROUND_FILE);

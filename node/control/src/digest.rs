@@ -46,7 +46,8 @@ pub(crate) const DIGEST_VERSION: u32 = 2;
 const ENTRIES_THRESHOLD: u64 = 10_000;
 /// Minimum time between comparisons of a group, because each one flushes the tables.
 const INTERVAL_MIN: Duration = Duration::from_secs(10 * 60);
-/// Even an idle group is compared this often, because a replica may have been replaced or damaged.
+/// Maximum time between comparisons of a group. Even an idle group is compared this often, because
+/// one of its replicas may have been replaced or damaged.
 const INTERVAL_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 /// How often to check whether a comparison is due, and to poll the replicas during one.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,8 +55,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A replica that has not hashed its rows within this time is left out.
 const HASH_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
-/// Rate at which rows are read for hashing while there is time, on an engine without summaries. A
-/// busy group is compared so often that reading at full speed would never stop.
+/// The maximum rate at which rows are read for hashing. It applies to table engines that keep no
+/// summaries of their rows, and is lifted if a digest takes too long.
+///
+/// A busy group is compared so often that, without the limit, the node would be reading at full
+/// speed all the time.
 const BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// Minimum time between automatic repairs of one replica. Recurring divergence needs an operator to
@@ -81,8 +85,9 @@ pub struct DigestSchedule {
     pub apply_timeout: Duration,
     /// How long the leader waits for a replica's digest before it leaves the replica out.
     pub hash_timeout: Duration,
-    /// Rate at which rows are read, in bytes per second. It no longer applies to a digest that has
-    /// used up its share of `interval_max`.
+    /// Maximum rate at which rows are read, in bytes per second. Each digest may be read at this
+    /// rate for a share of `interval_max`. After that time, its remaining rows are read at full
+    /// speed.
     pub bytes_per_second: u64,
     /// Whether rows are read on a blocking thread instead of in the async task.
     pub use_blocking_thread: bool,
@@ -108,8 +113,11 @@ impl Default for DigestSchedule {
 }
 
 impl DigestSchedule {
-    /// Returns how long one of `groups` digests is read at `bytes_per_second`. Together they leave
-    /// three quarters of `interval_max` for reading the remaining rows at full speed.
+    /// Returns how long each digest may be read at the limited rate `bytes_per_second`, if there
+    /// are `groups` groups.
+    ///
+    /// All digests together get a quarter of `interval_max`. That leaves three quarters for reading
+    /// the remaining rows at full speed.
     fn paced_duration(&self, groups: usize) -> Duration {
         self.interval_max / 4 / u32::try_from(groups.max(1)).unwrap_or(u32::MAX)
     }

@@ -131,7 +131,7 @@ pub enum IdentityError {
     Unreachable(String),
 }
 
-/// Another node, as known when this one joined.
+/// The id and address of another node, as they were known when this node joined the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownPeer {
     /// The node's id.
@@ -210,12 +210,14 @@ pub fn load_into_config(config: &mut Config) -> Result<Vec<KnownPeer>, IdentityE
     Ok(with_saved_peers(config, identity.peers))
 }
 
-/// Adds the peers that this node knew when it last ran to those that it knew when it first started.
+/// Adds the peers that were saved during this node's last run to `peers`, which are the peers that
+/// the node knew when it first started.
 fn with_saved_peers(config: &Config, mut peers: Vec<KnownPeer>) -> Vec<KnownPeer> {
     let mut saved = disk::load_peers(&config.data).unwrap_or_default();
     saved.remove(&config.node);
     if config.is_static_cluster() {
-        // The operator may have changed an address in the config file since.
+        // Prefer the addresses in `peers`: the operator may have changed one in the config file
+        // since the peers were saved.
         saved.retain(|node, _| peers.iter().all(|peer| peer.node != *node));
     } else {
         peers.retain(|peer| !saved.contains_key(&peer.node));

@@ -8,14 +8,16 @@
 //!
 //! # Adding a node
 //!
-//! 1. The node generates a key and calls `join` in `identity/enrollment.rs`. A member's cluster API
-//!    (the `operator` crate) proposes `Command::Admit`.
+//! 1. The node generates a key and calls `join` in `identity/enrollment.rs`. The request reaches
+//!    the cluster API (the `operator` crate) of a node that is already in the cluster, and that
+//!    node proposes `Command::Admit`.
 //! 2. `boot` starts the metadata group and waits for its state. In a new cluster, it proposes the
 //!    bootstrap command instead.
 //! 3. The metadata group's leader plans each group's next voters (`membership/controller.rs`).
 //! 4. `shard_supervisor` starts the replicas that now belong on the node.
 //! 5. Each shard's leader adds the node as a learner, and promotes it once it has caught up
-//!    (`membership/reconciler.rs`). A node that lost its place deletes its replica.
+//!    (`membership/reconciler.rs`). If this removes another node from the shard's group, that node
+//!    deletes its replica.
 //!
 //! Splits are similar. Leaders measure and report their shards (`shard_sizes`), the metadata
 //! group's leader calls `plan_split`, and `membership/split.rs` carries the split out.
@@ -23,7 +25,8 @@
 //! # Maintenance
 //!
 //! * `digest` hashes each replica's state at the same log index, to detect divergence.
-//! * `table_repair` has damaged rows fetched again from other replicas.
+//! * `table_repair` finds the Raft groups that own damaged rows, and tells them to fetch those rows
+//!   from other replicas.
 //! * `compaction` removes erased content from this node's files.
 //! * `upgrade` finds the feature levels that the nodes support.
 //! * `recover` turns a stopped survivor into a single-node cluster after a permanent quorum loss.
@@ -32,8 +35,9 @@
 //!
 //! * A node is identified by its key, which it never sends. Node ids are never reused.
 //! * The membership tasks persist nothing, so a new leader continues where the last one stopped.
-//! * No two replicas on a node have the same slot.
-//! * A replica with state runs until it is proven that its group no longer needs it.
+//! * No slot (a hash bucket of the data) belongs to two replicas on the same node.
+//! * If a replica holds any state, its node keeps it running until the node has proof that the Raft
+//!   group no longer needs that replica.
 
 pub mod boot;
 pub mod compaction;

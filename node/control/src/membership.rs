@@ -63,16 +63,17 @@ pub struct MembershipController {
 
 /// Tells whether a leaving node is still needed for the assets that it stores.
 pub trait AssetInventory: Send + Sync {
-    /// Returns whether `node` may hold an asset that too few other replicas have. The scan starts
-    /// at `next_slot` and advances it, so a cancelled call can be resumed.
+    /// Returns whether `node` may hold an asset that is stored on too few other nodes. The scan
+    /// starts at `next_slot` and advances it, so a cancelled call can be resumed.
     fn depends_on_node<'a>(&'a self, node: NodeId, next_slot: &'a mut u16) -> BoxFuture<'a, bool>;
 }
 
-/// Returns how `group` starts on `node` if it has no log there yet.
+/// Returns how `group` must be started on `node` if the node has no log for it yet.
 ///
-/// A group that is missing from the cluster config has just been split off. Only a shard's original
-/// voters may bootstrap it, and only if it has never moved, because the first log entry must be
-/// identical on all of them.
+/// If the group is missing from the cluster config, it has just been split off from another shard.
+/// Bootstrapping a shard writes its first log entry, which must be identical on all nodes that do
+/// so. Therefore only the shard's original voters may bootstrap it, and only if the shard has never
+/// moved.
 pub fn start_mode(cluster: &ClusterConfig, group: GroupId, node: NodeId) -> StartMode {
     let Some(shard) = cluster.shards.get(&group) else { return StartMode::Split };
     if shard.parent.is_some() {
@@ -107,8 +108,11 @@ pub fn redirect_addresses(config: &ClusterConfig, node: NodeId) -> Vec<String> {
     others().map(|(_, other)| other.addresses.client.clone()).collect()
 }
 
-/// Returns whether `node` should redirect its clients: it is draining or leaving, and a reachable
-/// node will stay longer. Without such a node, clients would be redirected in a loop.
+/// Returns whether `node` should redirect its clients to other nodes.
+///
+/// It should if it is draining or leaving, and some other reachable node will stay in the cluster
+/// longer than it does. The second condition keeps nodes that are all on their way out from
+/// redirecting clients to each other in a loop.
 pub fn should_redirect_clients(
     config: &ClusterConfig,
     node: NodeId,
@@ -129,10 +133,13 @@ pub fn should_redirect_clients(
 }
 
 /// Returns how many shards have a single voter although they should have more, and the CLI command
-/// to suggest. The cause may be an operator's freeze or pause, a pending move, or a lack of nodes.
+/// that the operator should run next.
+///
+/// The command depends on the cause: an operator has frozen the shard or paused rebalancing, a move
+/// is still pending, or the cluster has too few nodes.
 pub fn single_voter_advice(config: &ClusterConfig) -> (usize, String) {
     let is_single = |shard: &Shard| shard.replicas.len() == 1;
-    // A replication factor of two results in one voter.
+    // With a replication factor of two or less, a shard is meant to have only one voter.
     let count = if config.replication > 2 {
         config.shards.values().filter(|shard| is_single(shard)).count()
     } else {
@@ -161,9 +168,11 @@ pub fn single_voter_advice(config: &ClusterConfig) -> (usize, String) {
 }
 
 impl MembershipController {
-    /// Starts the membership tasks, except those of the shards, which start with their groups.
-    /// `bootstrapped` says whether this process bootstrapped the cluster. Cancels `stop` if this
-    /// node is removed from the cluster.
+    /// Starts the node-wide membership tasks. The task for each shard is started separately,
+    /// together with the shard's Raft group.
+    ///
+    /// `bootstrapped` says whether this process bootstrapped the cluster. `stop` is cancelled if
+    /// this node is removed from the cluster.
     pub fn start_tasks(self, tasks: &mut TaskSet, bootstrapped: bool, stop: &CancellationToken) {
         if let Some(group) = self.raft.group(GroupId::META) {
             let this = self.clone();

@@ -3,12 +3,13 @@
 //!
 //! The nodes must be stopped, which the directory locks enforce. Entries that only the lost nodes
 //! had are lost, and there is no way to know which those were. A recovery plan therefore shows how
-//! far each log reaches, and the operator chooses the survivor. Recovery appends to each log an
-//! ordinary membership change, and what makes conversation lists agree with conversations. The entry in the metadata group records the actor and
-//! starts a new history epoch.
+//! far each log reaches, and the operator chooses the survivor. Recovery appends an ordinary
+//! membership change to each log. It also appends commands that make the users' conversation lists
+//! consistent with the conversations. The entry in the metadata group records the actor and starts
+//! a new history epoch.
 //!
-//! This needs a survivor that has every shard. Otherwise `backup::merge` combines several survivors
-//! and a backup, with the copies that `plan` chooses.
+//! This requires one survivor that has every shard. If there is none, `backup::merge` combines
+//! several survivors and a backup, using the copies that `plan` chooses.
 
 mod plan;
 
@@ -32,7 +33,7 @@ pub use self::plan::plan_shards;
 pub use self::plan::{CopySource, ShardCopy, ShardPlan};
 use crate::identity::{self, IdentityError};
 
-/// The most commands in one of the entries that a recovery appends.
+/// Maximum number of commands in one of the log entries that a recovery appends.
 const ENTRY_COMMANDS: usize = 4096;
 
 /// Why a recovery operation was refused or did not complete.
@@ -63,26 +64,28 @@ pub struct SurvivorReport {
     pub nodes: Vec<u64>,
     /// The client address of each other node.
     pub peer_client_addresses: BTreeMap<u64, String>,
-    /// How often the cluster was recovered or restored from a backup.
+    /// The number of times that the cluster has been recovered or restored from a backup.
     pub history_epoch: u64,
-    /// How far each group's log reaches.
+    /// The position at which each group's log ends.
     pub groups: BTreeMap<u32, LogProgress>,
     /// The epoch of the last cluster config that this node knew.
     pub config_epoch: u64,
     /// The slots of each shard in that config.
     pub shards: BTreeMap<u32, Range<u16>>,
-    /// The replicas that recovery can use: those in which this node votes, whose rows and log
-    /// together have no gap, and that have received an entry from a leader.
+    /// The replicas that recovery can use.
+    ///
+    /// A replica is usable if this node is one of its voters, there is no gap between its applied
+    /// rows and its log, and it has received at least one entry from a leader.
     pub replicas: Vec<ShardCopy>,
-    /// Shards of which this node has no such replica. With any of these, it cannot recover the
-    /// cluster alone.
+    /// The shards of which this node has no usable replica. If there are any, this node cannot
+    /// recover the cluster alone.
     pub missing_shards: Vec<u32>,
     /// Shards that were being split off and have not started on this node.
     pub pending_splits: Vec<u32>,
 }
 
-/// How far a group's log reaches. The derived order is Raft's order of logs: by term, then by
-/// index.
+/// The position at which a group's log ends. The derived `Ord` compares logs as Raft does: by the
+/// last term, then by the last index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogProgress {
     /// Term of the last entry.
@@ -140,12 +143,14 @@ pub fn recover(config: Config, actor: &str) -> Result<SurvivorReport, RecoverErr
     })
 }
 
-/// Lets the stopped node of `config` vote again although its journal cut a batch that may have
-/// been acknowledged. Returns the groups that were waiting. Durable on return.
+/// Allows the stopped node of `config` to vote again after its journal truncated a batch that may
+/// have been acknowledged.
+///
+/// Returns the groups in which the node was waiting to vote again. The change is durable on return.
 ///
 /// # Errors
-/// [`RecoverError::Refused`] when the node's cluster is not named `cluster`; otherwise when the
-/// data directory cannot be opened or written.
+/// [`RecoverError::Refused`] if the node's cluster is not named `cluster`. Other errors if the data
+/// directory cannot be opened or written.
 pub fn accept_loss(mut config: Config, cluster: &str) -> Result<Vec<u32>, RecoverError> {
     let data = config.data.clone();
     run_and_restore_ownership(&data, || {
@@ -248,9 +253,13 @@ impl SurvivorDir {
 
     /// Returns the replicas of shards that recovery can use. `logs` has the end of each log.
     ///
-    /// A log alone proves nothing, because it outlives a replica that was moved away. Nor do rows,
-    /// unless the node votes: a replica that is arriving or being deleted has only some.
-    /// Nor does entry 0, which a bootstrap node writes by itself before it has heard from a leader.
+    /// None of the following is enough to prove that a replica is usable:
+    ///
+    /// * The group has a log here. A log remains on disk after its replica has moved away.
+    /// * The shard has rows here. Unless this node is a voter, the replica may still be arriving or
+    ///   be partly deleted, and then it has only some of its rows.
+    /// * The log has entry 0. A bootstrap node writes that entry by itself, before it has heard
+    ///   from a leader.
     fn usable_replicas(
         &self,
         logs: &BTreeMap<u32, LogProgress>,
@@ -305,27 +314,32 @@ impl SurvivorDir {
         Ok(())
     }
 
-    /// Appends the recovery entry to every log, the metadata group's last. Until then, a started
-    /// node still waits for its peers, and recovery can be repeated.
+    /// Appends the recovery entry to every log.
+    ///
+    /// The metadata group's log comes last. If recovery is interrupted before that, the node still
+    /// waits for its peers when it is started, and recovery can be repeated.
     fn recover(&self, report: &SurvivorReport, actor: &str) -> Result<(), RecoverError> {
         self.check_can_recover(report)?;
         let survivor = NodeId(report.node);
         let at_ms = SystemClock.now().0;
         let journal = &self.opened.journal;
         let unstarted = self.unstarted_groups(report)?;
-        // The rows of a split must be durable before the new group's log starts after them.
+        // The log of a split-off group starts after the split, so it cannot recreate the rows that
+        // the split wrote. Make those rows durable before creating the log.
         self.opened.tables.flush()?;
         for (group, initial_state) in &unstarted {
             raft::bootstrap_log(journal, *group, initial_state)?;
         }
-        // Use the groups on disk, because a shard that was just split off is not in the cluster
-        // config yet.
+        // Take the list of groups from the disk instead of the cluster config, because a shard that
+        // was just split off is not in the config yet.
         let shards = report.groups.keys().map(|group| GroupId(*group)).chain(unstarted.into_keys());
         let unapplied = self.unapplied_commands(report)?.into_iter().map(|(_, command)| command);
         let repairs = offline::list_repairs(&self.opened.tables, unapplied)?;
         for group in shards.filter(|group| *group != GroupId::META) {
             raft::force_single_voter(journal, group, survivor, at_ms, Vec::new())?;
-            // A shard ignores the commands for other slots, and its own may change with a split.
+            // Append all commands that repair conversation lists to every shard's log, because a
+            // pending split may still change which slots the shard has. A shard ignores the
+            // commands for slots that it does not have.
             for commands in repairs.chunks(ENTRY_COMMANDS) {
                 raft::force_single_voter(journal, group, survivor, at_ms, commands.to_vec())?;
             }
@@ -335,9 +349,11 @@ impl SurvivorDir {
         Ok(())
     }
 
-    /// Returns the initial state of each group that has no log yet although it was split off on
-    /// this node, or will be once the log is applied. Left alone, such a group would start with the
-    /// old members and never reach a quorum.
+    /// Returns the initial state of each split-off group that has no log yet.
+    ///
+    /// The split has either been applied on this node, or will be when the parent's log is applied.
+    /// If recovery skipped such a group, the group would start with the old members and never reach
+    /// a quorum.
     fn unstarted_groups(
         &self,
         report: &SurvivorReport,
@@ -360,15 +376,17 @@ impl SurvivorDir {
                 unstarted.entry(to).or_insert(AppliedState { position, ..AppliedState::default() });
             }
         }
-        // A group that is past its initial state has lost its log. That is corruption, which
-        // recovery does not repair.
+        // Keep only the groups that have no log and are still in their initial state. If a group
+        // without a log has a later state, it has lost its log. That is corruption, which recovery
+        // does not repair.
         let is_initial =
             |state: &AppliedState| state.position.is_some_and(|at| (at.term, at.node) == (0, 0));
         unstarted.retain(|group, state| !report.groups.contains_key(&group.0) && is_initial(state));
         Ok(unstarted)
     }
 
-    /// Returns the commands in the shards' logs that the tables lack, each with its log index.
+    /// Returns the commands in the shards' logs that have not been applied to the tables, each with
+    /// its log index.
     fn unapplied_commands(
         &self,
         report: &SurvivorReport,
@@ -539,7 +557,8 @@ mod tests {
     fn interrupted_split_continues_with_the_survivor_as_only_voter() {
         let old = GroupId(1);
         let new = GroupId(3);
-        // Either the split was applied but the new group has not started, or it is only in the log.
+        // Test two cases. In the first, the split has been applied, but the new group has not
+        // started. In the second, the split is in the parent's log and has not been applied yet.
         for is_applied in [true, false] {
             let dir = tempfile::tempdir().expect("a temporary directory");
             let config = create_data_dir(dir.path(), &[0, 1, 2]);

@@ -30,10 +30,10 @@ use tracker::{ReplicaProgress, SizeTracker};
 
 /// The shortest time between two reports of one node.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// The rate of all scans on one node together.
+/// The maximum combined read rate of all scans on one node.
 const SCAN_BYTES_PER_SECOND: u64 = 16 << 20;
 
-/// The task that measures and reports.
+/// The task that measures the shards that this node leads, and reports their sizes and loads.
 pub struct SizeReporter {
     /// This node.
     pub node: NodeId,
@@ -45,7 +45,8 @@ pub struct SizeReporter {
     pub local: LocalShards,
     /// Runs work at low priority.
     pub background: BackgroundRuntime,
-    /// Must listen to this node's shards.
+    /// Samples the shards' messages to measure their load. The caller must register it as a
+    /// listener of this node's shards.
     pub sampler: LoadSampler,
     /// The number of threads that run this node's Raft groups.
     pub raft_threads: usize,
@@ -57,14 +58,14 @@ struct LedShard {
     term: u64,
     tracker: SizeTracker,
     load: LoadTracker,
-    /// The scan in progress, and where the replica was when it began.
+    /// The scan in progress, and the replica's counters at the time when the scan began.
     scan: Option<(SizeScan, ReplicaProgress)>,
 }
 
 type LedShards = BTreeMap<GroupId, LedShard>;
 
 impl SizeReporter {
-    /// Never returns.
+    /// Scans the shards and reports their sizes and loads in a loop. Never returns.
     pub async fn run(self) {
         let mut shards = LedShards::new();
         let mut limiter = ByteRateLimiter::new(SCAN_BYTES_PER_SECOND);
@@ -79,7 +80,8 @@ impl SizeReporter {
                 shard.load.update(&self.sampler);
             }
             while Instant::now() < deadline {
-                // The smallest first, so that it does not wait minutes for a large one.
+                // Advance the scan of the smallest shard first, so that it does not wait minutes
+                // for the scan of a large one.
                 let scanning = shards.values_mut().filter(|shard| shard.scan.is_some());
                 let Some(shard) = scanning.min_by_key(|shard| shard.bytes()) else { break };
                 let bytes = self.advance_scan(shard).await;
@@ -90,7 +92,8 @@ impl SizeReporter {
         }
     }
 
-    /// Makes `shards` those that this node leads, except any whose slots are changing.
+    /// Updates `shards` to contain the shards that this node leads, except those whose slots are
+    /// changing.
     fn update_led_shards(&self, config: &ClusterConfig, shards: &mut LedShards) {
         let mut before = std::mem::take(shards);
         for replica in self.local.served() {

@@ -68,8 +68,8 @@ pub struct ShardSupervisor {
 }
 
 impl ShardSupervisor {
-    /// Starts the groups that need no other node to start, then continues as a task in `tasks`
-    /// until `stop` is cancelled.
+    /// Starts the groups that can start without help from another node. The supervisor then
+    /// continues as a task in `tasks` until `stop` is cancelled.
     ///
     /// # Errors
     /// If a group fails to start.
@@ -115,9 +115,10 @@ impl ShardSupervisor {
         self.local.apply_config(config);
     }
 
-    /// Never returns.
+    /// Runs a round whenever the slot owners or the cluster config change, and at regular
+    /// intervals. Never returns.
     async fn supervise(&self, replicas: &mut TaskSet, collector: &mut RowCollector) {
-        // Signals a new cluster config too.
+        // This watch also fires when the cluster config changes.
         let mut owner_changes = self.owners.subscribe();
         loop {
             owner_changes.mark_unchanged();
@@ -135,8 +136,8 @@ impl ShardSupervisor {
         }
     }
 
-    /// Starts the replicas that have state, deletes some of the rows that no replica owns and, once
-    /// none is left, starts the replicas without state.
+    /// Runs one round: starts the replicas that have state, and deletes some of the rows that no
+    /// replica owns. Once no such rows are left, also starts the replicas without state.
     async fn run_round(
         &self,
         replicas: &mut TaskSet,
@@ -144,7 +145,8 @@ impl ShardSupervisor {
     ) -> Result<(), FatalError> {
         let config = self.membership.meta.config();
         let node = self.membership.node;
-        // Before the inventory, which must not see half of a repair that finishes meanwhile.
+        // Read the pending repairs before the inventory, because a repair may finish between the
+        // two reads. The inventory must not then see only half of that repair's effects.
         let repairs = repair::pending_repairs(&config, node, &*self.tables)?;
         let mut inventory = Inventory::read(&config, &self.owners, &*self.tables, &self.raft)?;
         inventory.active.extend(repairs.into_iter().map(|(group, repair)| (group, repair.slots)));
@@ -169,14 +171,18 @@ impl ShardSupervisor {
         }
         let plans = inventory.empty_starts(&config, node);
         if !plans.is_empty() {
-            // The replicas write to ranges that the collector has found empty.
+            // Reset the collector, because the new replicas will write to ranges that it remembers
+            // as empty.
             *collector = RowCollector::default();
         }
         self.start_replicas(&config, plans, replicas).await
     }
 
-    /// Starts replicas, and the tasks that run until they are removed. Waits for the groups to start,
-    /// except those that need a snapshot from another node. They replay their logs concurrently.
+    /// Starts the planned replicas. For each one, also spawns a task that runs until the replica is
+    /// removed.
+    ///
+    /// The groups replay their logs concurrently. This function waits until they have started,
+    /// except for those that need a snapshot from another node.
     async fn start_replicas(
         &self,
         config: &ClusterConfig,
@@ -223,7 +229,8 @@ impl ShardSupervisor {
         )?
         .with_cache_bytes(self.cache_bytes);
         if needs_snapshot {
-            // Its rows may be from an old copy of the disk, with text that has since been erased.
+            // Do not serve reads from this replica yet. Its rows may come from an old copy of the
+            // disk, and contain text that has since been erased.
             self.local.release(id);
         }
         let leader = preferred_leader(config, id).unwrap_or(self.membership.node);
@@ -250,8 +257,10 @@ impl ShardSupervisor {
     }
 }
 
-/// Ignores a round that has met a damaged block. The tables soon restore the rows that say which
-/// replicas there are, and a later round discards the lost rows that no replica owns.
+/// Turns the error of a round into success if the round failed on a damaged block of the tables.
+///
+/// Such an error is temporary. If the damaged rows record which replicas exist, the tables soon
+/// restore them. If no replica owns the rows, a later round discards them.
 fn unless_damage(round: Result<(), FatalError>) -> Result<(), FatalError> {
     round.or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })
 }
@@ -269,8 +278,10 @@ fn preferred_leader(config: &ClusterConfig, id: GroupId) -> Option<NodeId> {
     if let Some(first) = config.target_voters(id).first() {
         return Some(*first);
     }
-    // Match what the cluster config will say: the parent's second voter. It learns of the split
-    // after the parent's leader, so a majority has started the new group by the time it campaigns.
+    // The group is being split off, so the cluster config does not list it yet. Choose the parent's
+    // second voter, as the config will once the split is finished. That voter learns of the split
+    // later than the parent's leader does. So by the time it campaigns, a majority of the nodes has
+    // started the new group.
     let (group, _) = config.pending_split_into(id)?;
     let voters = config.target_voters(group);
     voters.get(1).or(voters.first()).copied()

@@ -1,10 +1,10 @@
-//! Has the damaged rows of this node fetched again from other replicas, and reports those that
+//! Repairs this node's damaged rows by fetching them from other replicas, and reports the rows that
 //! remain unreadable (decision 0022).
 //!
-//! Any read may be the first to meet a bad block: a client's, the scrub's or a merge's. The tables
-//! note it. This task then asks them which key ranges are lost, finds the Raft groups that own those,
-//! and calls [`raft::Group::repair`] on each. Meanwhile other replicas answer the reads that fail
-//! here.
+//! Any read may be the first to hit a bad block: a client's read, the scrub, or a merge. The tables
+//! record the damage. This task then asks the tables which key ranges are lost, finds the Raft
+//! groups that own those ranges, and calls [`raft::Group::repair`] on each. Meanwhile, other
+//! replicas answer the reads that fail on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,35 +20,41 @@ use store::StoreError;
 use store::tables::{KeyRange, Tables, discard_lost_rows};
 use tokio::time::{Instant, sleep};
 
-/// How often the tables are asked whether a read has met damage. That reads nothing.
+/// How often to ask the tables whether a read has hit damage. The check itself reads no data.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The longest pause between two repairs of one group. Its replica applies no entries during an
-/// attempt, so hopeless ones must be rare.
+/// The longest pause between two repair attempts for one group.
+///
+/// It is long because the replica applies no entries during an attempt, so attempts that keep
+/// failing must not be repeated often.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// The longest pause if the replica applies nothing anyway, while its clients are waiting.
+/// The longest pause between repair attempts if the replica is stalled.
+///
+/// It is short, because clients are waiting for a stalled replica. The replica applies no entries
+/// anyway, so an attempt delays nothing.
 const STALLED_RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
-/// The most slots that a report names.
+/// Maximum number of slots that a damage report lists.
 const REPORTED_SLOTS_MAX: usize = 8;
 
-/// The location under which lost rows are reported.
+/// The name that a corruption report about lost rows gives as the location of the damage.
 const REPORT: &str = "unreadable rows";
 
 /// The task that repairs this node's tables.
 pub struct TableRepair {
     /// This node's Raft groups.
     pub raft: Raft,
-    /// Their applied state.
+    /// The tables that hold the groups' applied state.
     pub tables: Arc<dyn Tables>,
-    /// Which of them has which slots.
+    /// Which group owns which slots.
     pub owners: SlotOwners,
-    /// What `synod health` shows.
+    /// The corruption reports that `synod health` shows.
     pub reports: CorruptionReports,
 }
 
-/// When a group whose rows are still lost is repaired again.
+/// The backoff state of a group whose rows are still lost, which determines when it is repaired
+/// again.
 struct Retry {
     last_attempt: Option<Instant>,
     delay: Duration,
@@ -90,7 +96,9 @@ impl TableRepair {
         }
         let tables = Arc::clone(&self.tables);
         let examine = move || {
-            // No other node has the scrub's progress. Without it, the next start begins a new round.
+            // The row that records the scrub's progress exists only on this node, so no other
+            // replica can repair it. If it is lost, discard it. The next time that the scrub
+            // starts, it then begins a new round.
             discard_lost_rows(&*tables, &KeyRange::with_prefix(&keys::scrub()))?;
             tables.lost_ranges()
         };
@@ -101,7 +109,8 @@ impl TableRepair {
         }
     }
 
-    /// Returns the groups that have rows in `lost`. The shard supervisor discards the other rows.
+    /// Returns the groups that own rows in the key ranges `lost`. Lost rows that no group owns are
+    /// discarded by the shard supervisor.
     fn owners_of(&self, lost: &[KeyRange]) -> BTreeSet<GroupId> {
         if lost.is_empty() {
             return BTreeSet::new();
@@ -120,7 +129,8 @@ impl TableRepair {
     }
 
     async fn repair_if_due(&self, id: GroupId, retry: &mut Retry) {
-        // A group that is not running is waiting for a snapshot, which repairs it too.
+        // A group that is not running is waiting for a snapshot, and installing that snapshot also
+        // replaces its damaged rows.
         let Some(group) = self.raft.group(id) else { return };
         let is_stalled = group.status().is_stalled;
         let delay = if is_stalled { retry.delay.min(STALLED_RETRY_DELAY_MAX) } else { retry.delay };
@@ -132,7 +142,8 @@ impl TableRepair {
         {
             tracing::warn!(group = %id, %error, "cannot repair damaged rows; will retry");
         }
-        // Also after a success: the other replica may have lost some of the same rows.
+        // Back off even after a successful repair. The replica that supplied the rows may have lost
+        // some of the same rows, so another attempt may be needed.
         retry.delay = (2 * retry.delay).min(RETRY_DELAY_MAX);
         retry.last_attempt = Some(Instant::now());
     }
@@ -165,7 +176,7 @@ impl TableRepair {
     }
 }
 
-/// Says what the rows in `lost` are, as far as their keys tell.
+/// Describes what kind of rows are in `lost`, as far as their keys show.
 fn describe_keys(lost: &[KeyRange]) -> String {
     let slot_of =
         |range: &KeyRange| range.start.first_chunk().map(|slot| u16::from_be_bytes(*slot));

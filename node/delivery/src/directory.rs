@@ -1,9 +1,10 @@
-//! The directory of connections, which tells on which nodes a user is connected. It is the
+//! The directory of connections, which records the nodes on which each user is connected. It is the
 //! specification's WebSocket manager. See `docs/decisions/0103-directory-of-connections.md`.
 //!
-//! Presence, push notifications and typing indicators all need to know where a user is connected,
-//! and asking every node would make each of them dearer as the cluster grows. So every user has a
-//! few *homes* that know it: the nodes that hold the user's shard.
+//! Presence, push notifications and typing indicators all need to know where a user is connected.
+//! Asking every node would make each of them more expensive as the cluster grows. Instead, a few
+//! nodes keep track of each user's connections. They are the nodes that hold the user's shard, and
+//! are called the user's *homes*.
 //!
 //! Suppose that Ben's shard is on nodes 1, 2 and 3, that Ben connects to node 7, and that Ann
 //! watches him from node 9.
@@ -18,8 +19,8 @@
 //! Registrations, watches and changes travel over one *link* between each pair of nodes, and only
 //! when they change. `state` has the rules of a link and does no I/O; this file sends its updates.
 //!
-//! The directory is in memory and may be wrong for a few seconds. It therefore decides only about
-//! hints. Messages and the end of a session never depend on it.
+//! The directory is in memory and may be wrong for a few seconds. It is therefore used only for
+//! best-effort hints. Delivering messages and ending a session never depend on it.
 
 mod protocol;
 mod signals;
@@ -51,22 +52,26 @@ use protocol::{Activity, Locate, Location, Update};
 use signals::Signal;
 use state::{DirectoryState, Placement};
 
-/// How often the placement of shards and the liveness of peers are read, both from memory.
+/// How often the directory checks the placement of shards and the liveness of peers. Both are read
+/// from memory.
 const TICK: Duration = Duration::from_millis(100);
-/// A link is closed once its updates have failed for this long. The failure detector needs 0.4 s
-/// before that, so the users of a failed node count as connected for 4 s. A node's own clients take
-/// 5 s to notice its failure, so a shorter silence says nothing about their connections.
+/// A link is closed once its updates have failed for this long.
+///
+/// Before this time starts, the failure detector needs 0.4 s to notice the failure. So the users of
+/// a failed node count as connected for 4 s in total. Clients take 5 s to notice that their node
+/// has failed, so a node that was silent for less than that may still have all its connections.
 const SILENCE_MAX: Duration = Duration::from_millis(3_600);
 /// Timeout for one update, and the longest time that a new connection waits for its registration.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for a request that a peer answers from memory, and that is of no use later.
+/// Timeout for a lookup. The peer answers from memory, and a late answer would be useless.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// A user counts as offline if their homes have not answered within this time.
 const PRESENCE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause after a failed request.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// This node's part of the directory. Cheap to clone. Nothing is sent unless [`Self::run`] runs.
+/// This node's part of the directory. Cheap to clone. It sends nothing to other nodes unless
+/// [`Self::run`] is running.
 #[derive(Clone)]
 pub struct Directory(Arc<Shared>);
 
@@ -77,11 +82,12 @@ struct Shared {
     state: Mutex<DirectoryState>,
     /// Notified when a peer has answered an update.
     answered: watch::Sender<()>,
-    /// Keeps a user's "stopped typing" from overtaking their "started typing".
+    /// A lock for each user that keeps their typing indicators in order, so that "stopped typing"
+    /// cannot overtake "started typing".
     typing_order: AccountLocks,
 }
 
-/// Answers other nodes' requests that need only this node's sessions, from now on.
+/// Registers the RPC handlers for the requests that need only this node's sessions.
 pub fn register_session_requests(handlers: &RpcHandlers, sessions: &SessionRegistry) {
     signals::register_requests(handlers, sessions);
     version_0_2::register_requests(handlers, sessions);
@@ -99,7 +105,7 @@ impl Directory {
         this
     }
 
-    /// Answers other nodes' updates and lookups from now on.
+    /// Registers the RPC handlers for other nodes' updates and lookups.
     pub fn register_requests(&self, handlers: &RpcHandlers) {
         let this = self.clone();
         handlers.register(move |from, update: Update| {
@@ -113,7 +119,8 @@ impl Directory {
         });
     }
 
-    /// Keeps the other nodes informed. Never returns.
+    /// Sends this node's registrations, watches and presence changes to the other nodes. Never
+    /// returns.
     pub async fn run(self) {
         let register_sessions = async {
             loop {
@@ -132,15 +139,17 @@ impl Directory {
         join!(register_sessions, run_links);
     }
 
-    /// Starts (`true`) or stops watching each user. Every start is answered by a change once a home
-    /// can be reached, also if the user was watched already.
+    /// Starts (`true`) or stops (`false`) watching each user.
+    ///
+    /// Every start causes `next_changes` to report the user's presence as soon as a home can be
+    /// reached, even if the user was already being watched.
     pub(crate) fn set_watched(&self, users: Vec<(UserId, bool)>) {
         let mut state = self.0.state.lock();
         users.into_iter().for_each(|(user, is_watched)| state.set_watched(user, is_watched));
     }
 
-    /// Waits for news of watched users, and returns whether each is online. A state may be
-    /// reported more than once. Cancel-safe.
+    /// Waits for presence changes of watched users, and returns whether each of those users is
+    /// online. The same state may be reported more than once. Cancel-safe.
     pub(crate) async fn next_changes(&self) -> BTreeMap<UserId, bool> {
         let changed = self.0.state.lock().changed();
         loop {
@@ -154,7 +163,9 @@ impl Directory {
 
     /// Registers the users whose sessions on this node have changed.
     fn read_sessions(&self) {
-        // Locked first, so that of two callers the one that reads last also writes last.
+        // Take the state lock before reading the sessions. If two callers race, the one that reads
+        // the sessions last then also updates the state last, so an older reading cannot overwrite
+        // a newer one.
         let mut state = self.0.state.lock();
         let sessions = &self.0.sessions;
         for user in sessions.take_activity_changes() {
@@ -173,8 +184,11 @@ impl Directory {
         }
     }
 
-    /// Passes the placement to the state unless it is that of the `known` config, and then the time
-    /// and the liveness of the peers. Does nothing while a node of version 0.2 may run.
+    /// Updates the directory's state from the cluster. Does nothing while a node of version 0.2 may
+    /// be running.
+    ///
+    /// If the cluster config has changed from `known`, this first sets the new shard placement. It
+    /// then tells the state the current time and which peers are alive.
     fn follow_cluster(&self, known: &mut Option<Arc<ClusterConfig>>) {
         let config = self.0.cluster.config();
         if config.level() < FeatureLevel::THIRD {
@@ -221,7 +235,8 @@ impl Directory {
                 has_update.notified().await;
                 continue;
             };
-            // Failures in an earlier generation say nothing about the peer as it is now.
+            // Ignore a failure from an earlier generation of the link: it does not show whether the
+            // peer is reachable now.
             let failure = failure.filter(|(generation, _)| *generation == update.generation);
             let since = failure.map_or_else(Instant::now, |(_, since)| since);
             let time_left = SILENCE_MAX.saturating_sub(since.elapsed());
@@ -237,7 +252,9 @@ impl Directory {
                     tokio::task::coop::consume_budget().await;
                     continue;
                 }
-                // An overloaded node still has its connections, and one that is starting has none.
+                // The peer is overloaded but still has its connections, so this refusal does not
+                // count towards closing the link. Other refusals do count. For example, a node that
+                // is still starting has no connections.
                 Err(PeerError::Refused(reason)) if reason == code::OVERLOADED => {}
                 Err(PeerError::Refused(reason)) if reason == NOT_READY => self.close_link(node),
                 _ if since.elapsed() + RETRY_INTERVAL >= SILENCE_MAX => self.close_link(node),
@@ -262,9 +279,12 @@ impl Directory {
         self.0.peers.request(node, &request, LOOKUP_TIMEOUT).await.ok()
     }
 
-    /// Asks the homes of `user` until one knows of a session on another node, or a majority knows of
-    /// none. A connection catches up only after a majority has registered it, so it is found unless
-    /// its registration has timed out or could reach only a minority.
+    /// Returns whether `user` has a session on another node.
+    ///
+    /// Asks the user's homes until one of them knows of such a session, or a majority of them know
+    /// of none. A new connection starts to catch up only after a majority of the homes have
+    /// registered it. Any two majorities overlap, so this lookup finds the connection, unless its
+    /// registration timed out or could reach only a minority of the homes.
     async fn is_online_elsewhere(&self, user: &UserId, foreground_only: bool) -> bool {
         let counts = |(node, activity): &(NodeId, Activity)| {
             *node != self.0.cluster.node()
@@ -292,7 +312,8 @@ impl Directory {
         }
     }
 
-    /// Returns the other nodes on which some of `recipients` are connected, each with those users.
+    /// Returns each other node on which any of `recipients` is connected, together with the
+    /// recipients who are connected there.
     async fn nodes_of(&self, recipients: Vec<UserId>) -> BTreeMap<NodeId, Vec<UserId>> {
         let Some(by_home) = self.0.state.lock().group_by_home(&recipients) else {
             return version_0_2::all_nodes(self, &recipients);
@@ -320,7 +341,8 @@ impl RemotePresence for Directory {
             this.read_sessions();
             let mut answered = this.0.answered.subscribe();
             let registered = answered.wait_for(|()| this.0.state.lock().is_registered(&user));
-            // Without a majority the connection goes on all the same, and is registered later.
+            // If no majority confirms the registration in time, the connection proceeds anyway and
+            // is registered later.
             let _ = timeout(UPDATE_TIMEOUT, registered).await;
         })
     }
@@ -343,12 +365,15 @@ impl RemotePresence for Directory {
         let typing = typing.clone();
         let recipients = recipients.to_vec();
         Box::pin(async move {
-            // While a home is slow, indicators are dropped rather than queued.
+            // If a home is slow, the user's previous indicator still holds the lock while it waits
+            // for its lookup. Drop this indicator after a timeout instead of letting indicators
+            // queue up.
             let turn = timeout(LOOKUP_TIMEOUT, this.0.typing_order.lock(&typing.user)).await;
             let Ok(turn) = turn else { return };
             let nodes = this.nodes_of(recipients).await;
             let mut posts = Box::pin(signals::post(&this.0.peers, Signal::Typing(typing), nodes));
-            // The first poll queues the requests, so the next indicator need not wait for answers.
+            // Polling the future once queues its requests, and that fixes their order. The lock can
+            // be released after that, so the user's next indicator need not wait for the responses.
             let is_done = futures::poll!(&mut posts).is_ready();
             drop(turn);
             if !is_done {

@@ -49,7 +49,8 @@ pub enum Hint {
     ChannelRead(Arc<ReadMarker>),
     /// The user pinned, archived or muted a conversation, or undid that.
     Flags(Arc<EntryFlags>),
-    /// The user deleted a conversation's history for themselves, or their mark that it is unread changed.
+    /// The user deleted a conversation's history for themselves, or the conversation's "marked as
+    /// unread" flag changed for them.
     Private(ConversationId, chat::PrivateChange),
     /// The user's membership in this conversation may have changed: they were added, or their
     /// conversation list changed.
@@ -64,7 +65,8 @@ impl Hint {
         match self {
             Self::Message(delivery) => Some(delivery.message().conversation),
             Self::Change(change) => Some(change.conversation),
-            // These are not stored, so there is nothing to recover.
+            // Typing indicators and partial messages are not stored, so a session cannot catch up
+            // on them.
             Self::Typing(_) | Self::Partial(_) => None,
             Self::Cursor(update) => Some(update.conversation),
             Self::ChannelRead(marker) => Some(marker.conversation),
@@ -250,7 +252,8 @@ static FANOUT_EVENTS: LazyLock<[Counter; 5]> = LazyLock::new(|| {
     labels.map(|kind| counter!("synod_fanout_events_total", "kind" => kind))
 });
 
-/// Returns the fan-out counter for this kind of event, unless sessions ignore it.
+/// Returns the metric that counts the fan-out of this kind of event, or `None` if such events are
+/// not sent to sessions.
 fn fanout_counter(event: &ShardEvent) -> Option<&'static Counter> {
     let index = match event {
         ShardEvent::Message { .. } => 0,

@@ -12,18 +12,21 @@
 //! 2. `fanout` posts a hint to the bounded *mailbox* of each member's session on that node.
 //! 3. A node that does not serve the shard long-polls a replica for the events after a log index
 //!    (`remote_events`), and passes them to its own fan-out.
-//! 4. The `session` crate sends the message. If the mailbox was full, the conversation was marked
-//!    as lagging, and the session catches up from history.
+//! 4. The `session` crate sends the message. If the mailbox was full in step 2, the fan-out has
+//!    marked the conversation as lagging instead, and the session reads the messages that it missed
+//!    from the history.
 //!
-//! A channel's events name only its owners and admins, because no command may touch rows in
-//! proportion to its members (decision 0071). A post therefore goes to the sessions that have
-//! subscribed to the channel on their node (`fanout/channels.rs`).
+//! Channels work differently, because they can be very large. The number of rows that a command
+//! touches must not grow with the number of a channel's members (decision 0071), so a channel's
+//! events name only its owners and admins. Instead, a session subscribes to the channel on its own
+//! node, and that node passes each post to the subscribed sessions (`fanout/channels.rs`).
 //!
 //! # Other signals
 //!
 //! * `directory`: tells on which nodes a user is connected, without asking every node.
 //! * `presence`: a user is online if any node has a live session for them.
-//! * `typing` and `partial`: typing indicators and partial messages, never stored or retried.
+//! * `typing` and `partial`: typing indicators, and the text so far of a message that is being
+//!   streamed. Neither is ever stored or retried.
 //! * `resume`: tokens with which a reconnecting device checks only the conversations that changed.
 //!
 //! # Invariants
@@ -33,7 +36,8 @@
 //! * Subscribe, then read. A session subscribes to remote events or to a channel before it reads
 //!   its membership and position, so each event is visible to the read or delivered afterwards. In
 //!   the other order, a last message or a removal could be missed.
-//! * A resume token only says where to look. Acknowledgements determine what a device has received.
+//! * A resume token only tells the node which conversations to check. Which of their messages the
+//!   device has already received is determined by the device's acknowledgements.
 
 pub mod directory;
 pub mod fanout;

@@ -1,7 +1,8 @@
-//! Sends the text of unfinished messages to the members' sessions on all nodes.
+//! Sends partial messages, the text of messages that are still being written, to the members'
+//! sessions on all nodes.
 //!
-//! Like a typing indicator, a partial message is never stored or retried. Each carries the whole
-//! text so far, so any later one makes up for one that was dropped.
+//! Like a typing indicator, a partial message is never stored or retried. Each one carries the
+//! whole text so far, so if one is dropped, the next one supplies the missing text.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +14,13 @@ use super::fanout::PartialMessage;
 use super::presence::RemotePresence;
 use super::typing::TypingNotifier;
 
-/// Most partial messages on their way from this node to the others. They share a peer connection
-/// with forwarded commands, and this many of the largest take 8 MiB.
+/// Maximum number of partial messages in flight from this node to other nodes.
+///
+/// The limit is needed because they share a peer connection with forwarded commands. At the maximum
+/// message size, this many partial messages take 8 MiB.
 const IN_FLIGHT_MAX: usize = 128;
-/// How long a partial message waits at that limit. An older text is of little use.
+/// How long a partial message may wait when `IN_FLIGHT_MAX` messages are already in flight. After a
+/// longer wait, its text would be of little use.
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Broadcasts the partial messages that this node receives from clients.
@@ -32,11 +36,14 @@ impl PartialBroadcaster {
         Self { local, other_nodes, in_flight: FairPool::new("partial messages", IN_FLIGHT_MAX) }
     }
 
-    /// Returns once the recipients' nodes have the text, so that a client that waits for each
-    /// response has its texts delivered in order.
+    /// Sends `partial` to the recipients, and returns once their nodes have received it.
+    ///
+    /// So if a client waits for each response before it sends more text, its partial messages are
+    /// delivered in order.
     ///
     /// # Errors
-    /// As [`FairPool::acquire`] if too many are in flight, or if the members cannot be read.
+    /// As [`FairPool::acquire`] if too many partial messages are in flight. Also fails if the
+    /// members cannot be read.
     pub async fn broadcast(&self, partial: PartialMessage) -> Result<(), Problem> {
         let _permit = self.in_flight.acquire(&partial.user, QUEUE_TIMEOUT).await?;
         let recipients = self.local.recipients(partial.conversation, &partial.user).await?;

@@ -38,9 +38,11 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
 const UPDATE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of devices whose last update time is tracked.
 const TRACKED_DEVICES_MAX: usize = 65_536;
-/// The last-seen time of a connected device is refreshed after this long. Together with a full
-/// scan, this stays within the ten minutes that `docs/reference/protocol.md` promises. It costs a
-/// full node about fifty small commands per second.
+/// The last-seen time of a connected device is refreshed after this long.
+///
+/// This interval plus the time for a full scan stays within the ten minutes that
+/// `docs/reference/protocol.md` promises. On a fully loaded node, the refreshes cost about fifty
+/// small commands per second.
 const REFRESH_AFTER: Duration = Duration::from_secs(7 * 60);
 /// How often to scan for devices that need a refresh.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -97,13 +99,15 @@ pub struct Presence {
 struct UpdateState {
     /// The earliest time of the next update.
     next_allowed: Instant,
-    /// The disconnect time, in Unix milliseconds, of an update that waits for `next_allowed`.
-    /// Further disconnects only raise this value.
+    /// The time of a disconnect, in Unix milliseconds, whose update is waiting for `next_allowed`.
+    /// If the device disconnects again meanwhile, this time is raised instead of queuing a second
+    /// update.
     pending_disconnect: Weak<AtomicU64>,
 }
 
 impl Presence {
-    /// Combines the sessions of this node with those of the others.
+    /// Creates the presence service. It finds this node's sessions in `session_registry`, and those
+    /// of other nodes through `remote`.
     pub fn new(
         session_registry: SessionRegistry,
         remote: Arc<dyn RemotePresence>,
@@ -134,8 +138,8 @@ impl Presence {
         if online {
             return Ok(PresenceStatus { online, last_seen: Some(self.clock.now()) });
         }
-        // Catch up first, to see a recent disconnect from another node. Without a quorum, any
-        // replica will do.
+        // Wait for a read barrier first, to see a recent disconnect that another node recorded. If
+        // there is no quorum, a stale read from any replica is good enough.
         let _ = timeout(CATCH_UP_TIMEOUT, self.shards.router().read_barrier(user.slot())).await;
         let account = self.shards.user(user).await?;
         let last_seen = account.map(|account| account.last_seen).filter(|at| *at > Timestamp(0));
@@ -167,8 +171,8 @@ impl Presence {
         }
     }
 
-    /// Returns the connected devices that are due for a refresh. Due devices that are no longer
-    /// connected are evicted.
+    /// Returns the connected devices whose last-seen time is due for a refresh. A device that is
+    /// due but no longer connected is removed from the tracked devices.
     fn devices_due_for_refresh(&self) -> Vec<Identity> {
         let mut devices = self.devices.lock();
         let now = Instant::now();
@@ -185,9 +189,11 @@ impl Presence {
         connected
     }
 
-    /// Records that the device's last connection to this node closed. If its last-seen time was
-    /// just updated, waits for the minimum interval and skips the update if the device has
-    /// reconnected. At most one update per device is pending.
+    /// Records that the device's last connection to this node closed.
+    ///
+    /// If the device's last-seen time was just updated, this first waits until the minimum interval
+    /// has passed. It then skips the update if the device has reconnected. At most one update per
+    /// device is pending.
     pub async fn record_disconnected(&self, identity: &Identity) {
         let Some((pending, mut due)) = self.enqueue_disconnect(identity, self.clock.now()) else {
             return;
@@ -243,7 +249,8 @@ impl Presence {
         })
     }
 
-    /// Clears the pending update if it may be written now. Otherwise returns the new due time.
+    /// Clears the device's pending disconnect update if the minimum interval has passed, so that
+    /// the caller can write it. Otherwise returns the time at which to try again.
     fn try_dequeue_disconnect(&self, identity: &Identity) -> Result<(), Instant> {
         self.with_state(identity, |state, now| {
             if state.next_allowed > now {

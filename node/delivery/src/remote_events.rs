@@ -1,24 +1,30 @@
-//! The remote event stream: gives a gateway (the node that a client is connected to) the events of the
-//! shards that it does not serve. It is internal, in memory, and unrelated to the event feed that
-//! backends read (`workers::feed`). See `docs/decisions/0069-remote-events.md`.
+//! The remote event stream: gives a gateway (the node that a client is connected to) the events of
+//! the shards that it does not serve.
+//!
+//! The stream is internal and in memory. It is unrelated to the event feed that backends read
+//! (`workers::feed`). See `docs/decisions/0069-remote-events.md`.
 //!
 //! Every replica keeps its recent events in an [`EventBuffer`]. A gateway's [`RemoteEventPoller`]
-//! long-polls one replica of each remote shard, its *source*, for the events after a *checkpoint*:
-//! the log index up to which it has *posted* that shard's events, that is, put them into its
-//! sessions' mailboxes. The [`RemoteEventSource`] there returns one copy of each event that concerns
-//! a user of the gateway, and of each message in a channel. A checkpoint means the same on every
-//! replica, so after a lost response or a change of source the gateway just asks again.
+//! long-polls one replica of each remote shard, called the shard's *source*. The gateway *posts*
+//! the events that it receives, that is, puts them into its sessions' mailboxes. Its *checkpoint*
+//! for a shard is the log index up to which it has posted that shard's events, and each poll asks
+//! for the events after the checkpoint.
+//!
+//! On the source, the [`RemoteEventSource`] returns one copy of each event that concerns a user of
+//! the gateway, and of each message in a channel. A log index means the same on every replica, so
+//! after a lost response or a change of source the gateway just asks again.
 //!
 //! Invariants:
-//! * Loss is explicit. A checkpoint passes an event only after the event was posted, or after its
-//!   shard's slots were reported through [`ShardListener::on_state_replaced`]. Sessions then read
-//!   their conversations in those slots again.
-//! * Subscribe, then read. After [`RemoteEvents::subscribe`], every event for a registered session is
-//!   either posted to it or visible to its queries. The session need not wait for every source to
-//!   learn of its user; `poller` explains why.
+//! * Loss is explicit. A checkpoint advances past an event only after the event was posted, or
+//!   after its shard's slots were reported through [`ShardListener::on_state_replaced`]. Sessions
+//!   then read their conversations in those slots again.
+//! * Subscribe, then read. After [`RemoteEvents::subscribe`], every event for a registered session
+//!   is either posted to it or visible to its queries. The session need not wait for every source
+//!   to learn of its user; `poller` explains why.
 //! * A query sees every event that was posted before it.
-//! * A shard's events come from one place. Those of a local replica are ignored if this node does
-//!   not serve it, or while it replays entries that the node has already seen elsewhere.
+//! * A shard's events come from one place at a time. The events of a local replica are ignored if
+//!   this node does not serve the replica, or while the replica replays entries that the node has
+//!   already received from another node.
 
 mod buffer;
 mod cluster;
@@ -46,7 +52,8 @@ use super::resume::AppliedIndexes;
 /// Where this node gets a shard's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
-    /// From its own replica, for the entries after this index.
+    /// From this node's own replica. Only the events of the log entries after `after` are passed
+    /// on.
     Local { after: u64 },
     /// From another node. There is no checkpoint until the first response.
     Remote { checkpoint: Option<u64> },
@@ -66,7 +73,7 @@ struct Shared {
     requested: Notify,
 }
 
-/// What sessions have asked of the poller since it last looked.
+/// The requests from sessions that the poller has not handled yet.
 #[derive(Default)]
 struct Requests {
     /// The calls of [`RemoteEvents::subscribe`], each with the slot of its user.
@@ -75,7 +82,8 @@ struct Requests {
     expedited: BTreeSet<u16>,
 }
 
-/// Holds up a call of [`RemoteEvents::subscribe`] until every clone is dropped. Nothing is ever sent.
+/// Blocks a call of [`RemoteEvents::subscribe`] until every clone is dropped. Nothing is ever sent
+/// on the channel.
 type Waiter = Arc<oneshot::Sender<()>>;
 
 impl RemoteEvents {
@@ -89,9 +97,10 @@ impl RemoteEvents {
 
     /// Subscribes a session that has just been registered, and whose user is in `user_slot`.
     ///
-    /// Waits until the events that the user's shard has applied so far are posted, so that the end of
-    /// an earlier session cannot arrive later and close this one. That takes one round trip, or none
-    /// if the shard is local. A source that does not answer delays it until its poll times out.
+    /// Waits until all events that the user's shard has applied so far are posted. Without this
+    /// wait, an event that ended one of the user's earlier sessions could still be on its way, and
+    /// would close the new session when it arrives. The wait takes one round trip, or none if the
+    /// shard is local. If the source does not answer, the wait lasts until the poll times out.
     pub async fn subscribe(&self, user_slot: u16) {
         if !self.0.has_sources.load(Ordering::SeqCst) {
             return;
@@ -104,8 +113,10 @@ impl RemoteEvents {
         }
     }
 
-    /// Tells the sources of `slots` of new users now. Other sources learn of them with their next
-    /// poll, so their events for those users may be up to a second late.
+    /// Immediately tells the sources of `slots` about newly connected users.
+    ///
+    /// The other sources learn of these users with their next poll, so their events for these users
+    /// may be up to a second late.
     pub fn expedite(&self, slots: impl IntoIterator<Item = u16>) {
         if self.0.has_sources.load(Ordering::SeqCst) {
             self.0.requests.lock().expedited.extend(slots);
@@ -113,8 +124,10 @@ impl RemoteEvents {
         }
     }
 
-    /// Returns, for each shard, an index up to which every event is already in the sessions'
-    /// mailboxes or recorded there as missed. `published` has those of the local replicas.
+    /// Returns, for each shard, a log index up to which every event is already in the sessions'
+    /// mailboxes or recorded there as missed.
+    ///
+    /// `published` gives these indexes for the local replicas.
     pub fn checkpoints(&self, published: &AppliedIndexes) -> AppliedIndexes {
         let checkpoint = |(group, origin): (&GroupId, &Origin)| match *origin {
             Origin::Local { after } => Some((group.0, after.max(*published.get(&group.0)?))),
@@ -128,8 +141,8 @@ impl RemoteEvents {
     }
 }
 
-/// Passes the events of the shards that this node serves to `sink`, which gets those of the other
-/// shards from the [`RemoteEventPoller`].
+/// Passes the events of the shards that this node serves to `sink`. The same sink gets the events
+/// of all other shards from the [`RemoteEventPoller`].
 pub struct ServedEvents {
     /// The state of this node's subscriptions.
     pub feed: RemoteEvents,
@@ -150,11 +163,13 @@ impl ShardListener for ServedEvents {
         }
     }
 
-    /// A local shard that starts again at a later index has installed a snapshot, which is a gap.
+    /// Handles the start of a local replica. If a local shard starts again at a later index, it has
+    /// installed a snapshot and skipped events, so a gap is reported.
     ///
-    /// A shard that is split off a local one is local from its first entry on, so nothing is
-    /// missed. If the parent was still replaying entries that this node had seen elsewhere, the new
-    /// shard gets no origin here, and the [`RemoteEventPoller`] reports a gap for it.
+    /// A shard that is split off a local shard is local from its first entry on, so no events are
+    /// missed. The exception is a parent that was still replaying entries that this node had
+    /// already received from another node. The new shard then gets no `Origin` here, and the
+    /// [`RemoteEventPoller`] reports a gap for it.
     fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
         let served = (self.served)();
         let parent = served.iter().find(|(id, range)| *id != group && range.contains(&slots.start));
@@ -164,7 +179,10 @@ impl ShardListener for ServedEvents {
             (Some(Origin::Local { after }), _) if after < index => {
                 self.sink.on_state_replaced(slots);
             }
-            // After the split, the parent's indexes say nothing about the new group's log.
+            // The shard was split off a local parent at `index`. From there on, the two logs are
+            // independent, so a parent's `after` that is beyond `index` means nothing in the new
+            // log. The new shard therefore inherits the local origin only if `after` is not beyond
+            // `index`.
             (None, Some(Origin::Local { after })) if after <= index => {
                 origins.insert(group, Origin::Local { after: index });
             }

@@ -10,7 +10,7 @@ use shard::testing::FakeCluster;
 use super::fanout::{Fanout, PartialMessage, SessionRegistry, TypingEvent};
 use super::presence::{Presence, RemotePresence};
 
-/// The parts of a node that know its sessions.
+/// The parts of a node that deliver to its sessions.
 pub struct DeliveryState {
     /// Reads and writes any shard.
     pub shards: Shards,

@@ -1,8 +1,8 @@
 //! Delivers typing indicators and partial messages to the members' sessions. They are never stored
 //! or retried, and are dropped when a queue is full.
 //!
-//! The sender's node reads the recipients and names them to the nodes where they are connected,
-//! so those nodes read no rows.
+//! The sender's node reads the list of recipients and includes it in its requests to the nodes
+//! where they are connected, so those nodes need not read any rows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,10 @@ use shard::read::query::{LocalShard, Query, QueryError, QueryServer, Shards};
 
 use crate::fanout::{Hint, PartialMessage, SessionRegistry, TypingEvent};
 
-/// What the sender is charged for each recipient, whose session is woken on some node and writes a
-/// frame. That work cannot be measured here.
+/// The CPU time that is charged to the sender of an indicator for each recipient.
+///
+/// It is an estimate for waking the recipient's session and writing a frame. That work may happen
+/// on any node, so it cannot be measured here.
 const RECIPIENT_COST: Duration = Duration::from_micros(10);
 
 /// Answers this module's queries for other nodes.
@@ -24,9 +26,11 @@ pub fn register_queries(server: &QueryServer) {
     server.register::<ReadRecipients>();
 }
 
-/// Reads the members without a blocked user, who neither sends nor receives indicators: those of
-/// the blocker would reveal their presence. Returns nobody unless `from` is among them, and nobody
-/// in a channel.
+/// Reads the members who receive the indicators of `from`.
+///
+/// A blocked user is left out, and neither sends nor receives indicators. Receiving the blocker's
+/// indicators would reveal the blocker's presence. The result is empty if `from` is blocked or not
+/// a member, or if the conversation is a channel.
 #[derive(Serialize, Deserialize)]
 struct ReadRecipients {
     conversation: ConversationId,
@@ -42,7 +46,8 @@ impl Query for ReadRecipients {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Vec<UserId>, QueryError> {
-        // A non-member must not cause a read of all members.
+        // Check the sender's membership first, so that a non-member cannot make the node read the
+        // whole member list.
         if shard.member(self.conversation, &self.from)?.is_none() {
             return Ok(Vec::new());
         }
@@ -91,7 +96,8 @@ impl TypingNotifier {
     ) -> Result<Vec<UserId>, Problem> {
         let mut recipients =
             self.shards.query(ReadRecipients { conversation, from: from.clone() }).await?;
-        // The blocks of a managed group of two are those of its members' direct conversation.
+        // A managed group with two members obeys the blocks that are stored in those members'
+        // direct conversation.
         if let [low, high] = recipients.as_slice()
             && let pair = ConversationId::direct(low, high)
             && pair != conversation

@@ -58,8 +58,8 @@ pub use openapi::openapi;
 pub use self::disks::serve_reserve_releases;
 use crate::operations::OperationsState;
 
-/// Most attempts of a command that is conditional on the config epoch. During a rebalance the epoch
-/// changes several times a second.
+/// Maximum number of attempts for a command that succeeds only if the config epoch is unchanged.
+/// Many may be needed, because the epoch changes several times a second during a rebalance.
 const EPOCH_ATTEMPTS_MAX: usize = 16;
 
 /// State shared by the cluster API handlers.
@@ -74,7 +74,7 @@ pub struct AdminState {
     pub peers: PeerClient,
     /// This node's backups.
     pub backups: BackupService,
-    /// When messages passed each stage on this node.
+    /// Records when messages passed each stage on this node.
     pub trace: MessageTracer,
     /// The Raft groups running on this node.
     pub raft: Raft,
@@ -160,7 +160,8 @@ pub fn router(admin: Arc<AdminState>) -> Router {
         .with_state(admin)
 }
 
-/// Answers the requests that other nodes make on behalf of their cluster API, from now on.
+/// Registers the RPC handlers for the requests that other nodes send on behalf of their cluster
+/// API.
 pub fn serve_peers(handlers: &RpcHandlers, admin: &Arc<AdminState>) {
     shard_status::serve_diagnoses(handlers, Arc::clone(admin));
     health::serve_reports(handlers, Arc::clone(admin));
@@ -180,7 +181,8 @@ impl FromRequestParts<Arc<AdminState>> for Operator {
     ) -> Result<Self, ApiError> {
         let name = match (request.extensions.get(), bearer_token(&request.headers)) {
             (Some(Payer::Operator(name)), _) => Some(name.clone()),
-            // The operator may be newer than this node's copy of the cluster config.
+            // The operator may have registered so recently that this node's copy of the cluster
+            // config does not list them yet.
             (Some(Payer::Address(_)), Some(token)) => admin.api.api_keys.operator(token).await?,
             _ => None,
         };
@@ -190,10 +192,11 @@ impl FromRequestParts<Arc<AdminState>> for Operator {
 }
 
 impl AdminState {
-    /// Checks a secret against the cluster config before anything is proposed. Even a refused
-    /// command takes an entry in the metadata log, which unauthenticated clients must not be able
-    /// to fill. If the local config does not satisfy `is_known`, checks once more after a
-    /// linearizable read.
+    /// Checks a secret against the cluster config before any command is proposed.
+    ///
+    /// Even a refused command takes an entry in the metadata log, and unauthenticated clients must
+    /// not be able to fill that log. If the local config does not satisfy `is_known`, it may be
+    /// stale, so this checks once more after a linearizable read.
     async fn require_known_secret(
         &self,
         is_known: impl Fn(&ClusterConfig) -> bool,
@@ -254,10 +257,11 @@ impl AdminState {
         Ok(config)
     }
 
-    /// Executes a command that `build` derives from the latest config and that is conditional on
-    /// its epoch. If the config changed in between, rebuilds the command and retries, which is safe
-    /// because the operator's request was not based on a particular epoch. Returns the resulting
-    /// config.
+    /// Calls `build` with the latest config, and executes the resulting command, which succeeds
+    /// only if the config epoch is unchanged. Returns the resulting config.
+    ///
+    /// If the config has changed in between, this rebuilds the command and retries. That is safe,
+    /// because the operator's request was not based on a particular epoch.
     async fn execute_on_latest(
         &self,
         actor: &str,

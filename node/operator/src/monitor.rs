@@ -19,17 +19,20 @@ use crate::operations::{AdminBackend, ServingState, has_caught_up};
 
 /// The pause between two checks of the peers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A condition is logged once this many checks in a row saw it, so a reconnect stays silent.
+/// A condition is logged only after this many checks in a row have seen it, so that a quick
+/// reconnect logs nothing.
 const CHECKS_BEFORE_LOGGING: u64 = 2;
 /// A lasting quorum loss is logged again after this many checks.
 const CHECKS_BETWEEN_REMINDERS: u64 = 60;
 /// The longest round trip that is measured.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The minimum of this many samples is reported, which hides a single scheduling delay.
+/// The number of round-trip samples that are kept per peer. Their minimum is reported, so that a
+/// single scheduling delay does not show.
 const SAMPLES: usize = 3;
 /// The shortest pause between two scans of the data directory.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// A scan is followed by a pause this many times its duration: there may be millions of files.
+/// After a scan, pause for this many times the scan's duration. Scans can be expensive, because
+/// there may be millions of files.
 const SCAN_PAUSE_FACTOR: u32 = 100;
 
 /// The latest round-trip samples per peer. Cheap to clone.
@@ -88,7 +91,8 @@ async fn log_quorum(monitor: &Monitor) {
         if monitor.node.serving_state() == ServingState::Stopping {
             return;
         }
-        // A node catches up whether or not anything probes its readiness.
+        // `has_caught_up` also records the fact once the node has caught up. Calling it here
+        // ensures that this is recorded even if nothing probes the node's readiness.
         let is_starting = !has_caught_up(&*monitor.node);
         let unreachable: BTreeSet<u64> =
             monitor.peer_ids().into_iter().filter(|peer| !monitor.peers.is_alive(*peer)).collect();
@@ -105,7 +109,8 @@ async fn log_quorum(monitor: &Monitor) {
             }
         }
         let shards = monitor.node.shards();
-        // A replica that has applied nothing does not know its voters yet.
+        // Count the groups without a quorum. Skip a replica that has applied nothing, because it
+        // does not know its voters yet.
         let affected = shards.iter().filter(|shard| shard.applied > 0 && !shard.quorum).count();
         if affected == 0 {
             if failed_checks >= CHECKS_BEFORE_LOGGING {
@@ -119,10 +124,13 @@ async fn log_quorum(monitor: &Monitor) {
         failed_checks += 1;
         let is_announced = !unreachable.is_empty() && unreachable.iter().all(has_stopped);
         if failed_checks == CHECKS_BEFORE_LOGGING && is_announced {
-            // The whole cluster may be stopping. If this node stays, the reminder is an error.
+            // Log a warning instead of an error, because the whole cluster may be stopping. If this
+            // node keeps running, the periodic reminder below is logged as an error.
             tracing::warn!(affected, stopped = ?unreachable, "quorum lost: other nodes were stopped");
         } else if failed_checks == CHECKS_BEFORE_LOGGING && is_starting {
-            // Its peers may not have found its new address yet. The reminder is an error here too.
+            // Log a warning instead of an error, because this node is starting and the peers may
+            // not have found its new address yet. Here too, the periodic reminder is logged as an
+            // error.
             tracing::warn!(affected, ?unreachable, "waiting for a quorum before becoming ready");
         } else if failed_checks % CHECKS_BETWEEN_REMINDERS == CHECKS_BEFORE_LOGGING {
             tracing::error!(

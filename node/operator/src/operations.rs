@@ -51,12 +51,12 @@ use transport::client_listener::serve_small_requests;
 
 pub use metrics::{MetricsHandle, run_upkeep};
 
-/// Maximum number of connections. A further one evicts the oldest connection of the busiest
-/// address.
+/// Maximum number of connections. When one more arrives, the server closes the oldest connection of
+/// the address that has the most.
 const CONNECTIONS_MAX: usize = 32;
 const META_GROUP: u32 = raft::GroupId::META.0;
 
-/// Whether this node accepts clients. It only moves to later variants.
+/// Whether this node accepts clients. The state only advances, in the order of the variants.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub enum ServingState {
     /// The node is starting and accepts no clients yet.
@@ -80,7 +80,8 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn uptime(&self) -> Duration {
         Duration::ZERO
     }
-    /// Says why the node sends its clients away although nobody has drained it.
+    /// If the node is redirecting its clients to other nodes although it has not been drained,
+    /// returns the reason.
     fn cannot_serve(&self) -> Option<String> {
         None
     }
@@ -95,15 +96,18 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn expected_groups(&self) -> Option<BTreeSet<u32>>;
     /// Returns the status of each group that is assigned to this node and runs on it.
     fn shards(&self) -> Vec<ShardStatus>;
-    /// Returns the shards that are not among the expected groups.
+    /// Returns the status of the shards that this node does not serve, that is, those that are not
+    /// in `expected_groups`.
     fn remote_shards(&self) -> Vec<RemoteShardStatus>;
     /// Returns the flag that `has_caught_up` sets.
     fn caught_up_flag(&self) -> &AtomicBool;
-    /// Says why no other node may stop yet, although this node's groups have leaders.
+    /// Returns the reasons why it is not yet safe to stop another node, even though this node's
+    /// groups have leaders.
     fn startup_obstacles(&self) -> Vec<String> {
         Vec::new()
     }
-    /// Returns the zones that the cluster cannot lose.
+    /// Returns the zones that hold a majority of some group's voters, so that the group would stop
+    /// if the zone failed.
     fn zone_majorities(&self) -> Vec<ZoneMajority> {
         Vec::new()
     }
@@ -273,8 +277,9 @@ pub fn readiness(node: &dyn AdminBackend) -> NodeReadiness {
 
 /// Returns the reasons why the node is not ready, in one sentence each.
 ///
-/// A node that has caught up stays ready while a shard has no leader, unless `required` says
-/// otherwise: it still serves all other shards, and no other node could serve that one.
+/// Once a node has caught up, a shard without a leader does not make it unready, unless `required`
+/// says otherwise. The node still serves all other shards, and no other node could serve the
+/// leaderless shard either.
 fn not_ready_reasons(node: &dyn AdminBackend, required: Option<RequiredShards>) -> Vec<String> {
     let mut reasons = Vec::new();
     match node.serving_state() {
@@ -313,9 +318,12 @@ fn not_ready_reasons(node: &dyn AdminBackend, required: Option<RequiredShards>) 
     reasons
 }
 
-/// Returns whether, at some time since the node started, each of its groups had applied an entry
-/// and knew a leader if one could be elected, and it had no [obstacle](AdminBackend::startup_obstacles).
-/// A rolling restart must not go on before that.
+/// Returns whether the node has caught up at some time since it started. A rolling restart must not
+/// continue before then.
+///
+/// The node has caught up when three conditions hold. Each of its groups has applied an entry. Each
+/// group that can elect a leader knows its leader. And the node has no
+/// [obstacle](AdminBackend::startup_obstacles).
 pub(crate) fn has_caught_up(node: &dyn AdminBackend) -> bool {
     let flag = node.caught_up_flag();
     if !flag.load(Ordering::Relaxed)
@@ -333,13 +341,14 @@ fn startup_problems(node: &dyn AdminBackend, expected: &BTreeSet<u32>) -> Vec<St
     problems
 }
 
-/// Returns whether a starting node waits for the leader of `shard`.
+/// Returns whether a starting node must wait until `shard` has a leader. It must if the group has a
+/// quorum or is the metadata group.
 fn can_elect_or_is_meta(shard: &ShardStatus) -> bool {
     shard.quorum || shard.group == META_GROUP
 }
 
-/// Describes those of `groups` that do not run, have applied nothing, or lack a leader although
-/// they satisfy `needs_leader`.
+/// Describes each of `groups` that is not running, has applied nothing, or has no leader although
+/// `needs_leader` says that it needs one.
 fn group_problems(
     groups: &BTreeSet<u32>,
     shards: &[ShardStatus],

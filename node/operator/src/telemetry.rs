@@ -114,8 +114,8 @@ async fn send(client: &Client, url: &str, body: &Value) -> Result<(), String> {
     }
 }
 
-/// Returns the high and low halves of a message's trace id: the conversation id with the seq hashed
-/// into the low half.
+/// Returns the high and low halves of a message's trace id. The trace id is the conversation id,
+/// with a hash of the message's seq mixed into the low half.
 fn trace_id(message: CanonicalId) -> (u64, u64) {
     let (high, low) = message.conversation.as_bytes().split_at(8);
     let half = |bytes: &[u8]| {
@@ -162,8 +162,8 @@ fn build_spans(node: u64, records: &[StageRecord]) -> Vec<Value> {
             // OTLP span kinds: 2 is server, 1 is internal.
             "kind": if matches!(kind, SpanKind::Send) { 2 } else { 1 },
             "startTimeUnixNano": nanoseconds(from),
-            // Clocks differ between nodes, so the leader's timestamp may be later than the local
-            // end time.
+            // The span may start at the leader's timestamp. Clocks differ between nodes, so that
+            // may be later than the local end time. Never let the span end before it starts.
             "endTimeUnixNano": nanoseconds(to.max(from)),
             "attributes": attributes,
         });

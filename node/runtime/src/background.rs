@@ -45,8 +45,8 @@ impl BackgroundRuntime {
     /// Starts as many worker threads as the caller's runtime has. Falls back to running work inline
     /// if that fails.
     pub fn start() -> Self {
-        // Compute an absolute value: a thread inherits the priority of its parent, which may itself
-        // be a background thread.
+        // Compute the absolute nice value once, instead of adding the increment in each new thread.
+        // A thread inherits the priority of its parent, which may already be a background thread.
         let nice = getpriority_process(None).unwrap_or_default() + NICE_INCREMENT;
         let built = Builder::new_multi_thread()
             .worker_threads(Handle::current().metrics().num_workers())
@@ -76,7 +76,10 @@ impl BackgroundRuntime {
     }
 
     /// Runs `work` on the background runtime. Blocking tasks that it spawns also get the low
-    /// priority. Dropping the future cancels the work. The current task's payer is charged.
+    /// priority. Dropping the future cancels the work.
+    ///
+    /// The cost of the work is charged to the current task's payer, the party on whose behalf the
+    /// task runs.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -148,7 +151,8 @@ fn boxed<T: Send + 'static>(
     Box::pin(work.map(|output| Box::new(output) as AnyOutput))
 }
 
-/// Runs `work` as a task of `runtime`, in the current span and at the cost of the current task's payer.
+/// Runs `work` as a task of `runtime`, in the current span. Its cost is charged to the current
+/// task's payer.
 async fn run_on(runtime: &Handle, work: BoxFuture<'static, AnyOutput>) -> AnyOutput {
     let work = cost::metered(cost::current_budget(), work).in_current_span();
     join_or_unwind(AbortOnDropHandle::new(runtime.spawn(work))).await
@@ -156,9 +160,10 @@ async fn run_on(runtime: &Handle, work: BoxFuture<'static, AnyOutput>) -> AnyOut
 
 /// Runs long CPU-bound `work` on half of the cores that this thread may use.
 ///
-/// If a core has just started running something, the kernel makes a newly woken thread wait for a
-/// scheduler tick, whatever its priority. A message wakes about a dozen threads on its way, so some
-/// cores must stay free.
+/// A low priority alone would not keep the work from delaying messages. If a core has just started
+/// running something, the kernel makes a newly woken thread wait for a scheduler tick, whatever its
+/// priority. Handling one message wakes about a dozen threads, so some cores must stay free to
+/// avoid these waits.
 pub fn run_on_half_of_cores<T>(work: impl FnOnce() -> T) -> T {
     let all = sched_getaffinity(None);
     // If setting the affinity is not permitted, the work runs on any core.

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use crate::clock::Entropy;
 
-/// Returns the delay after `attempts` failures. It starts at the lower bound of `range_ms` and
-/// doubles with each failure, less jitter. A `retry_after` from the other side raises it, up to
-/// the upper bound.
+/// Returns the delay after `attempts` failures.
+///
+/// The delay starts at the lower bound of `range_ms` and doubles with each failure. A random jitter
+/// is subtracted from it. A `retry_after` from the remote side raises the delay, but not beyond the
+/// upper bound of `range_ms`.
 pub fn delay(
     range_ms: RangeInclusive<u64>,
     attempts: u32,

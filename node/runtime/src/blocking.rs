@@ -9,8 +9,10 @@ use tokio::task::{JoinError, spawn_blocking};
 
 use super::cost::{self, CpuStopwatch};
 
-/// The output of a spawned task. Tokio's task harness is compiled once for each type of task and of
-/// output, so erasing both types shortens the build.
+/// The type-erased output of a spawned task.
+///
+/// Tokio's task harness is compiled once for each combination of task type and output type, so
+/// erasing both types shortens the build.
 pub(crate) type AnyOutput = Box<dyn Any + Send>;
 
 pub(crate) fn downcast<T: 'static>(output: AnyOutput) -> T {
@@ -21,13 +23,16 @@ thread_local! {
     static RUNS_INLINE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Makes the current thread do its blocking work itself from now on. For nodes in virtual time: a
-/// seed cannot control when another thread finishes.
+/// Makes the current thread run blocking work inline from now on.
+///
+/// This is for simulated nodes in virtual time, because the simulation's seed cannot control when
+/// another thread finishes.
 pub fn run_blocking_work_inline() {
     RUNS_INLINE.set(true);
 }
 
-/// Runs `work` on the blocking thread pool, at the cost of the current task's payer.
+/// Runs `work` on the blocking thread pool. Its cost is charged to the current task's payer, the
+/// party on whose behalf the task runs.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     downcast(blocking_boxed(Box::new(move || Box::new(work()) as AnyOutput)).await)
 }
@@ -35,7 +40,8 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 async fn blocking_boxed(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> AnyOutput {
     let budget = cost::current_budget();
     let span = tracing::Span::current();
-    // The thread itself charges, because it finishes the work even if the caller has gone.
+    // The blocking thread charges the cost itself, because it finishes the work even if the
+    // caller's future is dropped.
     let charged = move || {
         let stopwatch = CpuStopwatch::start();
         let output = span.in_scope(work);
@@ -45,10 +51,12 @@ async fn blocking_boxed(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> AnyOutpu
     blocking_unmetered(charged).await
 }
 
-/// Like [`blocking`], for work that has a limit of its own and is charged to nobody.
+/// Like [`blocking`], but charges the cost to nobody. Use it for work that is already limited in
+/// some other way.
 pub async fn blocking_unmetered<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     if RUNS_INLINE.get() {
-        // As with a thread, other tasks may run before the work does.
+        // Spawn a task instead of calling `work` directly, so that other tasks may run first, as
+        // they could with a real thread.
         return join_or_unwind(tokio::spawn(async { work() })).await;
     }
     join_or_unwind(spawn_blocking(work)).await
@@ -60,7 +68,8 @@ pub async fn join_or_unwind<T>(work: impl Future<Output = Result<T, JoinError>>)
         Ok(value) => value,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => resume_unwind(panic),
-            // The runtime is shutting down with the node, and the caller will be dropped too.
+            // The task was cancelled, which means that the runtime is shutting down with the node.
+            // The caller will be dropped too, so just wait.
             Err(_) => std::future::pending().await,
         },
     }

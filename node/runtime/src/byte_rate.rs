@@ -4,7 +4,8 @@
 use tokio::time::{Instant, sleep_until};
 use transport::TokenBucket;
 
-/// Unused bandwidth is saved up for one part in this many of a second.
+/// The largest burst is one second's worth of bytes divided by this number. Unused bandwidth
+/// accumulates up to that amount.
 const BURST_DIVISOR: u64 = 10;
 
 /// Limits throughput to a number of bytes per second.
@@ -12,12 +13,13 @@ const BURST_DIVISOR: u64 = 10;
 pub struct ByteRateLimiter(TokenBucket);
 
 impl ByteRateLimiter {
-    /// Creates a limiter that has saved nothing up.
+    /// Creates a limiter whose token bucket starts empty.
     pub fn new(bytes_per_second: u64) -> Self {
         Self(TokenBucket::empty(bytes_per_second, bytes_per_second / BURST_DIVISOR, Instant::now()))
     }
 
-    /// Charges `bytes` at once. The future completes when they are within the rate.
+    /// Charges `bytes` immediately. The returned future completes once the rate limit allows these
+    /// bytes.
     pub fn throttle(&mut self, bytes: usize) -> impl Future<Output = ()> + use<> {
         let now = Instant::now();
         self.0.charge(now, bytes as f64);

@@ -22,8 +22,10 @@ pub trait Clock: Send + Sync + 'static {
         self.now().0.saturating_mul(1000)
     }
 
-    /// The time at which this node's certificates must be valid. It differs from [`Clock::now`]
-    /// only on a node that reaches no peer, possibly because its certificates are not valid.
+    /// Returns the time to use when checking whether this node's certificates are valid.
+    ///
+    /// It differs from [`Clock::now`] only while the node cannot reach any peer. Invalid
+    /// certificates may be the very reason why it cannot.
     fn certificate_time(&self) -> Timestamp {
         self.now()
     }

@@ -221,7 +221,9 @@ pub struct AdvertiseConfig {
     /// `listen.operations`, with an IP address of this machine in place of a wildcard address.
     pub operations: Option<String>,
     /// This node's failure domain, such as a rack or an availability zone. The voters of each Raft
-    /// group are spread across zones. If unset, a new node is in no zone, and a member stays in its own.
+    /// group are spread across zones.
+    ///
+    /// If unset, a new node has no zone, and an existing member keeps the zone that it already has.
     pub zone: Option<String>,
     /// This node's capacity relative to the other nodes (at least 1). A node with a higher weight
     /// is a voter in proportionally more shards.
@@ -245,8 +247,10 @@ pub struct TlsConfig {
     /// and, by default, its client-facing certificate. If empty, `identity/ca.pem` in the data
     /// directory.
     pub ca_file: PathBuf,
-    /// PEM file with the CA's private key. Copied into the metadata group at bootstrap, so that
-    /// more nodes can join with a token, and not read afterwards. Only used with `cluster.nodes`.
+    /// PEM file with the CA's private key. Only used with `cluster.nodes`.
+    ///
+    /// At bootstrap, the key is copied into the metadata group, so that more nodes can join with a
+    /// token. The file is not read after that.
     pub ca_key_file: Option<PathBuf>,
     /// PEM file with the certificate chain that this node presents to clients. If empty,
     /// `identity/client.pem` in the data directory.
@@ -362,8 +366,10 @@ pub struct AssetsConfig {
     /// Maximum size of one asset, in bytes. The default is 1 GiB.
     pub bytes_max: u64,
     /// Time after which unfinished uploads and assets that were never attached to a message are
-    /// deleted, in seconds. Each asset is also checked once per this period for whether a message
-    /// still refers to it. The default is one day.
+    /// deleted, in seconds. The default is one day.
+    ///
+    /// It is also the interval at which the node checks whether a message still refers to each
+    /// asset.
     pub unsent_seconds: u64,
     /// Duration of one sweep over all of a node's assets, in seconds. A sweep restores missing
     /// replicas and deletes files that are no longer needed. The default is ten minutes.
@@ -392,7 +398,7 @@ impl Default for SearchConfig {
     }
 }
 
-/// Thread counts, and how much one thread is given to do.
+/// Thread counts, and the message rate at which a busy shard is split.
 #[derive(Debug, Clone, Copy, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RuntimeConfig {
@@ -402,8 +408,10 @@ pub struct RuntimeConfig {
     /// Number of threads that run Raft groups; each group is pinned to one. 0 means half of the
     /// CPU cores. If this and `connection_threads` are both 1, a single thread does both jobs.
     pub raft_threads: usize,
-    /// A shard that stores this many messages per second for a minute is split, if both halves would
-    /// be busy and the new one gets an idle Raft thread or node (at least 1).
+    /// The message rate, per second, at which a shard counts as busy (at least 1).
+    ///
+    /// A shard that stores messages at this rate for a minute is split, provided that both halves
+    /// would be busy and an idle Raft thread or node is available for the new shard.
     pub busy_messages_per_second: u32,
 }
 
@@ -425,7 +433,10 @@ impl RuntimeConfig {
     }
 }
 
-/// More threads than cores only add context switches (decision 0008).
+/// Returns `configured`, or half of the CPU cores if it is 0.
+///
+/// The connection threads and the Raft threads each default to half, because more threads than
+/// cores only add context switches (decision 0008).
 fn or_half_of_the_cores(configured: usize) -> usize {
     match configured {
         0 => std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1)),
@@ -445,8 +456,10 @@ pub struct LogConfig {
     pub json: bool,
 }
 
+/// The default log filter hides openraft's warnings.
+///
 /// openraft warns about every RPC to an unreachable node, twenty times per second per group. The
-/// peer transport already logs that once.
+/// peer transport already logs once that the node is unreachable.
 const DEFAULT_LOG_FILTER: &str = "info,openraft=error";
 
 impl Default for LogConfig {
@@ -466,13 +479,15 @@ pub struct FaultsConfig {
 
 /// Maximum number of shards at bootstrap. Each shard costs every replica some work even when idle.
 pub const SHARDS_MAX: u32 = 256;
-/// Minimum journal segment size. With smaller segments, rolling over would dominate.
+/// Minimum journal segment size. With smaller segments, the cost of starting new segment files
+/// would dominate.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
-/// Maximum journal segment size. With larger segments, purging would free space too coarsely.
+/// Maximum journal segment size. Space is freed one segment at a time, so with larger segments,
+/// purging would free it in steps that are too large.
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-/// Minimum number of entries between snapshots. Each snapshot flushes the tables, which all shards
-/// of a node share.
+/// Minimum number of entries between snapshots. Snapshots must not be too frequent, because each
+/// one flushes the tables, which all shards of a node share.
 const SNAPSHOT_ENTRIES_MIN: u64 = 100;
 /// Minimum snapshot bandwidth, in bytes per second. A 1 MiB chunk must arrive well before the
 /// receiver times out.
@@ -481,7 +496,8 @@ const SNAPSHOT_BYTES_PER_S_MIN: u64 = 1 << 20;
 /// Minimum size of a cache, in bytes. A smaller value was probably meant in another unit.
 const CACHE_BYTES_MIN: u64 = 1 << 20;
 
-/// Maximum number of addresses in `peers`. Each can add a second to every attempt to locate a node.
+/// Maximum number of addresses in `peers`. The list is kept short, because each address can add a
+/// second to every attempt to locate a node.
 const PEERS_MAX: usize = 8;
 
 /// Maximum number of names in `advertise.names`. A joining node may request a certificate for eight
@@ -539,7 +555,8 @@ impl Config {
     }
 
     fn parse_with(text: &str, base: &Path, overrides: &Overrides) -> Result<Self, String> {
-        // Only an error from the text itself has a line number.
+        // Also parse the text without the overrides, because only an error from that parse has a
+        // line number.
         let from_file = toml::from_str::<Self>(text).map_err(|error| suggest::format_error(&error));
         let mut config = match text.parse::<toml::Table>() {
             Ok(mut merged) if !overrides.is_empty() => {

@@ -1,7 +1,8 @@
-//! Unrepaired data corruption that this node has found on its disk or by comparing replicas.
+//! Collects reports of unrepaired data corruption that this node has found on its disk or by
+//! comparing replicas.
 //!
-//! The reports appear in the node's status and in `synod health`. They do not stop anything by
-//! themselves.
+//! The reports appear in the node's status and in `synod health`. They are only informational: a
+//! report does not by itself stop the node or any of its work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,11 +41,12 @@ impl CorruptionReports {
     }
 }
 
-/// Returns the operator's warning about Raft groups whose local log may lack acknowledged entries,
-/// because the journal's corrupt tail was truncated at startup. `None` if there are none.
+/// Returns a warning for the operator about Raft groups whose local log may lack acknowledged
+/// entries, or `None` if there are no such groups.
 ///
-/// `groups` maps each to the voters that this node must hear from before it can safely vote again;
-/// see [`raft::Raft::suspect_groups`].
+/// Entries may be missing because the journal's corrupt tail was truncated at startup. `groups`
+/// maps each affected group to the voters that this node must hear from before it can safely vote
+/// again; see [`raft::Raft::suspect_groups`].
 pub fn describe_possible_log_loss(groups: &BTreeMap<GroupId, BTreeSet<NodeId>>) -> Option<String> {
     if groups.is_empty() {
         return None;

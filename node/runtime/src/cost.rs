@@ -1,15 +1,18 @@
 //! Charges the work of a request or a connection to the caller who causes it (decision 0076).
 //!
-//! Costs are measured, not declared, so a new route or frame is covered without any code of its own.
+//! Costs are measured, not declared, so a new route or frame is covered without any code of its
+//! own.
 //!
 //! 1. Every HTTP request and every session runs inside [`metered`], which charges the CPU time of
-//!    each poll to the [`Budget`] of a [`Payer`]. The budget follows the work to the background
-//!    runtime and to blocking threads, and other nodes report what its queries cost them.
-//! 2. The router charges each proposed command to the same budget: its bytes, and what the
-//!    leader reports for applying it (decision 0088).
-//! 3. A charge never fails, because the work has been done; it leaves a debt. The payer's tasks wait
-//!    for that debt in [`pace`], which is called before each batch of frames, action of a session,
-//!    chunk of a body and shard query. No lock that another payer needs may be held there.
+//!    each poll to the [`Budget`] of a [`Payer`]. Work that moves to the background runtime or to a
+//!    blocking thread is charged to the same budget. So is the cost that other nodes report for the
+//!    payer's queries.
+//! 2. The router charges each proposed command to the same budget: the command's bytes, and the
+//!    cost that the leader reports for applying it (decision 0088).
+//! 3. A charge never fails, because the work has already been done. Instead, the budget goes into
+//!    debt, and the payer's tasks wait in [`pace`] until the debt is paid off. That function is
+//!    called before each batch of frames, each action of a session, each chunk of a body and each
+//!    shard query. Its caller must not hold a lock that another payer needs.
 //!
 //! Memory is charged to the same payers by `transport::ClientMemory`, and work that waits rather
 //! than computes takes a permit of a [`FairPool`](super::pool::FairPool).
@@ -34,18 +37,20 @@ pub use self::http_connection::{ConnectionLease, pay_for_connection};
 
 /// How long a task may keep its thread before [`pace`] lets other tasks run.
 const TIME_SLICE: Duration = Duration::from_micros(500);
-/// For how long one reading of a thread's CPU clock is used; see [`thread_cpu_time`].
+/// How long one reading of a thread's CPU clock is reused before the clock is read again; see
+/// [`thread_cpu_time`].
 const CPU_READING_LIFETIME: Duration = Duration::from_micros(250);
 
-/// Whom work is charged to.
+/// The party whose budget is charged for a piece of work.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Payer {
     /// A user, for all connections and requests of all devices.
     User(UserId),
-    /// Whoever holds the asset links of this user. They must not be able to use up the user's share.
+    /// Anyone who downloads through the asset links of this user. Such callers have a separate
+    /// budget, so that they cannot use up the user's own.
     AssetLinks(UserId),
-    /// The background jobs for this user, such as push notifications. Other users can cause them
-    /// too, so they must not use up the user's share.
+    /// The background jobs for this user, such as push notifications. Other users can cause these
+    /// jobs too, so the jobs have a separate budget and cannot use up the user's own.
     Jobs(UserId),
     /// The API key with this name, for all users that it acts as.
     ApiKey(String),
@@ -53,18 +58,21 @@ pub enum Payer {
     Operator(String),
     /// The clients at an address that have not authenticated. `None` if the address is unknown.
     Address(Option<IpAddr>),
-    /// The connections of an address that have had no chance yet to present a credential. They are
-    /// served during a flood on its other connections.
+    /// The connections from an address that have not yet had a chance to present a credential.
+    ///
+    /// They have a separate budget, so that they are still served while other connections from that
+    /// address flood the node.
     NewConnections(Option<IpAddr>),
 }
 
 /// The state of a metered task.
 struct Meter {
     budget: Option<Arc<Budget>>,
-    /// The CPU time that was used while there was no budget.
+    /// The CPU time that the task used before it was given a budget. It is charged once a budget is
+    /// set.
     unpaid: Duration,
     poll_started_at: Instant,
-    /// The part of the task that is being polled runs inside [`paced_timeout`].
+    /// Whether the part of the task that is being polled runs inside [`paced_timeout`].
     has_deadline: bool,
 }
 
@@ -73,14 +81,17 @@ tokio::task_local! {
 }
 
 thread_local! {
-    /// The CPU time of this thread that [`CpuStopwatch::finish`] has handed out.
+    /// The total CPU time of this thread that [`CpuStopwatch::finish`] has already returned for
+    /// charging.
     static CHARGED_CPU_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// When this thread's CPU clock was last read, and what it showed.
     static CPU_READING: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
 }
 
-/// Runs `work`, and charges its CPU time to `budget`. Without one, the time is kept until the work
-/// calls [`set_budget`], and nothing is paced.
+/// Runs `work`, and charges its CPU time to `budget`.
+///
+/// Without a budget, the time accumulates until the work calls [`set_budget`], and the work is not
+/// paced until then.
 pub fn metered<F: Future>(budget: Option<Arc<Budget>>, work: F) -> impl Future<Output = F::Output> {
     let mut work = Box::pin(work);
     let meter = Meter {
@@ -99,7 +110,8 @@ pub fn metered<F: Future>(budget: Option<Arc<Budget>>, work: F) -> impl Future<O
     METER.scope(RefCell::new(meter), timed)
 }
 
-/// Makes `budget` pay for the current task, including what it has cost so far.
+/// Charges the current task's costs to `budget` from now on, and also charges what the task has
+/// cost so far.
 pub fn set_budget(budget: Arc<Budget>) {
     let _ = METER.try_with(|meter| {
         let mut meter = meter.borrow_mut();
@@ -121,7 +133,8 @@ pub fn charge_cpu(time: Duration) {
     });
 }
 
-/// Runs `work` for another node, and returns the CPU time for which that node charges its caller.
+/// Runs `work` on behalf of another node, and returns its output and the CPU time that it used. The
+/// other node then charges that time to the payer who caused the work.
 pub async fn measure<F: Future>(work: F) -> (F::Output, Duration) {
     let budget = Arc::new(Budget::unlimited());
     let output = metered(Some(Arc::clone(&budget)), work).await;
@@ -137,19 +150,23 @@ fn is_time_slice_over() -> bool {
 /// on CPU time. Otherwise completes at once.
 pub async fn pace() {
     if is_time_slice_over() {
-        // This ends the poll, which is then charged.
+        // Yielding ends the current poll, so that its CPU time is charged.
         tokio::task::yield_now().await;
     }
     if let Some(budget) = current_budget().filter(|budget| budget.cpu_available_at().is_some())
         && !METER.with(|meter| meter.borrow().has_deadline)
     {
-        // Boxed, so that the timer is not part of every idle connection.
+        // Box this future. Otherwise its timer would take up space in the future of every
+        // connection, even an idle one.
         Box::pin(budget.wait_for_cpu()).await;
     }
 }
 
-/// Like tokio's `timeout`, but waits for the payer before the time starts and not during `work`.
-/// Otherwise a payer's own debt would look like a shard that does not answer.
+/// Like tokio's `timeout`, but waits for the payer's debt to be paid off before the timeout starts,
+/// and never during `work`.
+///
+/// Otherwise that wait could trigger the timeout, which would look like a shard that does not
+/// answer.
 pub async fn paced_timeout<F: Future>(limit: Duration, work: F) -> Result<F::Output, Elapsed> {
     let set_deadline = |has_deadline| {
         METER
@@ -166,8 +183,8 @@ pub async fn paced_timeout<F: Future>(limit: Duration, work: F) -> Result<F::Out
     .await
 }
 
-/// Measures the CPU time of the current thread, to within 250 µs. Wall time would charge a caller for a
-/// busy machine.
+/// Measures the CPU time of the current thread, to within 250 µs. It does not use wall time,
+/// because a caller would then be charged more whenever the machine is busy.
 pub struct CpuStopwatch {
     started_at: Instant,
     cpu_at_start: Duration,
@@ -180,14 +197,17 @@ impl CpuStopwatch {
         Self { started_at, cpu_at_start: uncharged_cpu_time(started_at) }
     }
 
-    /// Returns the CPU time since the start, but no more than has passed on tokio's clock. In a
-    /// simulation that is zero, so a seed reproduces its run.
+    /// Returns the CPU time since the start, capped at the time that has passed on tokio's clock.
+    ///
+    /// In a simulation, no time passes on that clock during a poll. The result is then always zero,
+    /// which keeps runs reproducible from their seed.
     pub fn elapsed(&self) -> Duration {
         let now = Instant::now();
         uncharged_cpu_time(now).saturating_sub(self.cpu_at_start).min(now - self.started_at)
     }
 
-    /// Returns the time to charge. A stopwatch that encloses this one does not count it again.
+    /// Stops the stopwatch and returns the CPU time to charge. If this stopwatch ran inside another
+    /// one, the outer one does not count that time again.
     pub fn finish(self) -> Duration {
         let time = self.elapsed();
         CHARGED_CPU_TIME.set(CHARGED_CPU_TIME.get() + time);
@@ -199,8 +219,11 @@ fn uncharged_cpu_time(now: Instant) -> Duration {
     thread_cpu_time(now).saturating_sub(CHARGED_CPU_TIME.get())
 }
 
-/// Returns the CPU time of this thread. Reading that clock is a system call, which costs as much as a
-/// short poll. So for [`CPU_READING_LIFETIME`] after a reading, the thread is assumed to have kept running.
+/// Returns the CPU time of this thread.
+///
+/// Reading the thread's CPU clock is a system call, which costs as much as a short poll. So for
+/// [`CPU_READING_LIFETIME`] after a reading, the clock is not read again, and the thread is assumed
+/// to have been running since that reading.
 fn thread_cpu_time(now: Instant) -> Duration {
     if let Some((read_at, time)) = CPU_READING.get()
         && let Some(age) = now.checked_duration_since(read_at)

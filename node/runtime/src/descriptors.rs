@@ -1,29 +1,38 @@
-//! The process's limit of open files, and how much of it clients may occupy (decision 0053).
+//! Divides the process's limit of open files between clients and the node's own needs (decision
+//! 0053).
 //!
-//! A journal that cannot open its next segment stops the node. So every descriptor that a client
-//! can cause to be opened counts against a cap, and the caps together leave a reserve.
+//! If the journal cannot open its next segment, the node stops. Clients must not be able to cause
+//! that. So every file descriptor that a client can make the node open counts against a cap, and
+//! the caps together leave a reserve for the node.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Largest reserve. It covers the journal, tables, index, threads, peers, pushes, plain uploads
-/// and the operations port. The reserve is half of the limit, up to this number.
+/// The maximum size of the reserve, which is otherwise half of the open file limit.
+///
+/// The reserve covers the descriptors of the journal, tables, index, threads, peers, pushes, plain
+/// uploads and the operations port.
 const RESERVE_MAX: usize = 2048;
-/// Downloads may use the limit divided by this, and resumable uploads as many descriptors again.
+/// Downloads may use the open file limit divided by this number. Resumable uploads may use the same
+/// number of descriptors in addition.
 const FILES_FRACTION: usize = 16;
-/// More transfers than this do not fit into the memory that connections may hold.
+/// The upper bound on open files for transfers, however high the open file limit is. More transfers
+/// would not fit into the memory that connections may hold.
 const FILES_MAX: usize = 4096;
 
-/// Descriptors that clients may occupy. The default is that of a process without a limit.
+/// How many file descriptors clients may occupy. The default is the budget of a process that has no
+/// limit on open files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DescriptorBudget {
     /// Client connections.
     pub connections: usize,
-    /// Open files of downloads, and as many again of resumable uploads.
+    /// The number of files that downloads may have open. Resumable uploads may have the same number
+    /// in addition.
     pub files: usize,
 }
 
 impl DescriptorBudget {
-    /// Raises the soft limit of this process to its hard limit, and divides the result.
+    /// Raises this process's soft limit of open files to its hard limit, and divides that limit
+    /// between connections, file transfers and the reserve.
     pub fn claim() -> Self {
         let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
         if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {

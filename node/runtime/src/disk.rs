@@ -1,15 +1,15 @@
 //! Opens a node's data directory: the encryption keys, the journal, the tables and the blob stores.
 //! Only one process can have it open.
 //!
-//! A damaged block of the tables is repaired while the node runs, and is no concern of this module.
-//! A store that cannot be opened at all is never deleted. It is quarantined by renaming it, at most
-//! once.
+//! This module handles a store that cannot be opened at all. It does not handle a damaged block of
+//! the tables, which is repaired while the node runs. A store that cannot be opened is never
+//! deleted. It is quarantined by renaming it, at most once.
 //!
 //! * After losing its tables, a node starts with empty state. Its log and votes are intact, so each
 //!   group recovers from its log or from its peers.
 //! * After losing its journal, whether it is corrupt or missing, a node must rejoin under a new id
-//!   (see the `rejoin` module of `identity`). Under the old id it could break the promises of its
-//!   earlier votes. The same applies if peers report that its disk was rolled back.
+//!   (see the `rejoin` module of `identity`). It has forgotten its earlier votes, so under the old
+//!   id it could contradict them. The same applies if peers report that its disk was rolled back.
 
 mod peers;
 mod rows;
@@ -43,16 +43,16 @@ pub const TABLES_DIR: &str = "tables";
 /// A marker file next to the node's identity key. It exists once the node may have voted or
 /// acknowledged entries.
 const STARTED_MARKER: &str = "begun";
-/// A marker file in the same directory. It exists once peers have seen a newer state of this node
-/// than its disk holds.
+/// A marker file next to the node's identity key. It exists once peers have reported a newer state
+/// of this node than its disk holds, which means that the disk was rolled back.
 const ROLLED_BACK_MARKER: &str = "behind";
 /// Separates a quarantined directory's original name from its timestamp.
 const QUARANTINE_INFIX: &str = ".damaged-";
 /// How often to poll the disk, for example for free space or for the removal of a quarantined
 /// directory.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How long suspect tables are verified at startup, for which service managers allow ten minutes.
-/// The next start resumes the verification.
+/// The longest time spent verifying suspect tables at startup. Service managers allow ten minutes
+/// for startup. If the time runs out, the next start resumes the verification.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// A node's opened stores.
 pub struct NodeStorage {
@@ -107,7 +107,9 @@ pub fn open_survivor(config: &config::Config) -> Result<NodeStorage, StoreError>
 fn data_dir_of(config: &config::Config) -> DataDir<'_> {
     let path = &config.data;
     let storage = &config.storage;
-    // Version 0.2 kept no list, and its cluster may have gained nodes since `synod init`.
+    // If there is no saved list of peers, guess from the config whether the node has any. Version
+    // 0.2 did not save that list. A cluster that is not static may have gained nodes since
+    // `synod init`, so assume that it has peers.
     let may_have_peers = !config.is_static_cluster() || config.cluster.nodes.len() > 1;
     let has_peers = load_peers(path).map_or(may_have_peers, |peers| !peers.is_empty());
     // The marker lives next to the key that identifies this node.
@@ -172,12 +174,14 @@ pub fn mark_rolled_back(config: &config::Config) -> Result<(), StoreError> {
 pub fn open_data_dir(data_dir: &DataDir<'_>) -> Result<NodeStorage, StoreError> {
     let dir = data_dir.path;
     std::fs::create_dir_all(dir).map_err(|error| StoreError::io(dir, error))?;
-    // First, so that files of another format are neither modified nor mistaken for damage.
+    // Check the format first, so that files of another format are neither modified nor mistaken for
+    // damage.
     store::tables::check_format(dir.join(TABLES_DIR))?;
     let cipher = open_cipher(data_dir)?;
     let journal = open_journal(data_dir, &cipher)?;
     let blob_dirs = Arc::new(FsBlobDirs::new(dir.join("assets")));
-    // Leftovers of interrupted uploads are removed later, because there may be millions of files.
+    // The leftovers of interrupted uploads are not removed here but later. There may be millions of
+    // asset files, so the search would delay startup.
     let blobs = BlobStore::new(blob_dirs, Some(cipher.clone()));
     let index = Arc::new(FsBlobDirs::new(dir.join("search")));
     let index = BlobStore::new(index, Some(cipher.clone()));
@@ -224,7 +228,8 @@ fn open_node_tables(
     let mut options = tables_options(data_dir.node, Arc::clone(cipher));
     options.cache_bytes = cache_bytes;
     options.has_replicas = data_dir.has_peers;
-    // Only a cache below its default size limits the write buffer.
+    // The write buffer is limited to four times the cache size. This only has an effect if the
+    // cache is smaller than its default size.
     let buffer_bytes_max = usize::try_from(cache_bytes.saturating_mul(4)).unwrap_or(usize::MAX);
     options.write_buffer_bytes = options.write_buffer_bytes.min(buffer_bytes_max);
     open_tables(store_engine(data_dir.storage.engine), data_dir.path.join(TABLES_DIR), &options)
@@ -239,8 +244,10 @@ fn tables_options(node: u64, cipher: Arc<DataCipher>) -> TablesOptions {
     }
 }
 
-/// Opens `tables`, which are those of the stopped node in `data` or a copy of them, without the
-/// node's configuration. `key_file` has the node key, if that is not in `data`. Opening may change
+/// Opens the tables of a stopped node without the node's configuration.
+///
+/// `data` is the node's data directory, and `tables` is the path of its tables or of a copy of
+/// them. `key_file` is the file with the node key, if the key is not in `data`. Opening may change
 /// the files in `tables`.
 ///
 /// # Errors
@@ -254,14 +261,17 @@ pub fn open_stopped_tables(
     let default_key_file = node_key::path(data, &config::StorageConfig::default());
     let node_key = NodeKey::load(key_file.unwrap_or(&default_key_file))?;
     let data_keys = data.join(node_key::DATA_KEYS);
-    // The cipher would create missing keys.
+    // Check that the file exists, because opening the cipher would otherwise create new keys.
     data_keys.metadata().map_err(|error| StoreError::io_during("read", &data_keys, &error))?;
     let cipher = DataCipher::open(&data_keys, node_key, Box::new(SystemEntropy))?;
     open_tables(engine, tables, &tables_options(0, Arc::new(cipher)))
 }
 
-/// Opens the tables. Sled cannot repair a range, so if its tables are suspect and peers could replace
-/// them, every row is read first. They would otherwise open normally and fail at the same row after every restart.
+/// Opens the tables.
+///
+/// The sled engine cannot repair a damaged range. If its tables are suspect and peers could replace
+/// them, every row is therefore read first. Without this check, damaged tables would open normally
+/// and then fail at the same row after every restart.
 fn open_verified_tables(
     data_dir: &DataDir<'_>,
     cipher: &Arc<DataCipher>,
@@ -280,7 +290,8 @@ fn open_verified_tables(
     Ok(tables)
 }
 
-/// Returns whether the journal is corrupt or lost, and with it this node's votes and log.
+/// Returns whether the journal is corrupt or lost, which means that this node has lost its votes
+/// and its log.
 pub fn is_journal_corrupt(config: &config::Config) -> bool {
     let data_dir = data_dir_of(config);
     let opened = open_cipher(&data_dir).and_then(|cipher| open_journal(&data_dir, &cipher));
@@ -301,8 +312,10 @@ pub fn read_cluster_config(config: &config::Config) -> Result<Option<ClusterConf
     row.map(|row| proto::cluster::decode_cluster_config(&row).map_err(damaged)).transpose()
 }
 
-/// Waits until the disk of `dir` has free space again. A node that exited on a full disk would fail
-/// on every restart, and its service manager would give up before space is freed.
+/// Waits until the disk of `dir` has free space again.
+///
+/// The node waits instead of exiting. Otherwise it would fail again on every restart, and its
+/// service manager would give up before anyone frees space.
 pub async fn wait_for_free_space(dir: &Path, reason: &str) {
     let disk = FsDisk::read_only(dir);
     wait_while_full(|| disk.space().is_some_and(DiskSpace::is_critically_low), reason).await;
@@ -322,7 +335,10 @@ async fn wait_while_full(is_full: impl Fn() -> bool, reason: &str) {
 }
 
 /// Waits until the journal directory in `data` disappears, because it was deleted or its disk was
-/// removed. The node must then stop: it would acknowledge writes that no restart could find.
+/// removed.
+///
+/// The node must then stop. If it kept running, it would acknowledge writes that would be gone
+/// after a restart.
 pub async fn wait_for_journal_removal(data: &Path) -> StoreError {
     let journal = data.join(JOURNAL_DIR);
     // If the check itself fails, assume that the directory exists.
@@ -361,8 +377,8 @@ pub fn quarantine(dir: &Path, name: &str, now_ms: u64) -> std::io::Result<PathBu
 /// Quarantines damaged tables.
 ///
 /// # Errors
-/// `damage` itself if tables are already quarantined: a disk that fails repeatedly needs an
-/// operator.
+/// Returns `damage` if earlier tables are still in quarantine, because a disk that fails repeatedly
+/// needs an operator.
 fn quarantine_tables(dir: &Path, damage: StoreError) -> Result<(), StoreError> {
     if find_quarantined(dir, TABLES_DIR).is_some() {
         return Err(damage);
@@ -399,7 +415,9 @@ async fn report_until_removed(dir: &Path, reports: &CorruptionReports, name: &st
 fn open_cipher(data_dir: &DataDir<'_>) -> Result<Arc<DataCipher>, StoreError> {
     let path = node_key::path(data_dir.path, data_dir.storage);
     let data_keys = data_dir.path.join(node_key::DATA_KEYS);
-    // A newly generated key could not decrypt anything, and would take the place of the right one.
+    // If the data is already encrypted but the node key is missing, fail instead of generating a
+    // key. A new key could not decrypt anything, and its file would take the place of the right
+    // one.
     if data_keys.exists() && !path.try_exists().unwrap_or(true) {
         let what = format!(
             "the node key {} is missing, and the data cannot be decrypted without it; restore \
@@ -499,7 +517,8 @@ mod tests {
             for lost in [JOURNAL_DIR, TABLES_DIR] {
                 std::fs::remove_dir_all(config.data.join(lost)).expect("the directory exists");
             }
-            // The failed attempt must not leave a journal that the second one accepts.
+            // Open the directory twice, to check that the first failed attempt does not leave
+            // behind a journal that the second attempt accepts.
             for _ in 0..2 {
                 let result = open(&config).map(|_| ());
                 assert!(matches!(result, Err(StoreError::Corrupt { .. })), "{result:?}");

@@ -7,8 +7,9 @@
 //!
 //! # Starting a process
 //!
-//! 1. `config` parses and validates the TOML file. It holds what may differ between nodes; what
-//!    they must agree on is a replicated setting in `cluster-config`. `reload` rereads it.
+//! 1. `config` parses and validates the TOML file. The file holds the settings that may differ
+//!    between nodes, and `reload` rereads it. Settings on which all nodes must agree are replicated
+//!    instead, and are defined in `cluster-config`.
 //! 2. `disk` locks the data directory and opens the keys, journal, tables and blob stores.
 //! 3. Long-running tasks start in a `TaskSet` (`tasks`). If one panics or exits unexpectedly, the
 //!    process stops with the reason.
@@ -19,19 +20,26 @@
 //! handshakes, REST requests, history reads, password hashing, indexing and table scans run on
 //! low-priority threads (`background`), so that messages do not wait for them.
 //!
-//! One request can cost thousands of times as much as another, so counting them is not enough.
-//! `cost` measures the CPU time of each request and connection and charges it to the caller, who
-//! waits off any debt in `pace`. Work that waits rather than computes takes a permit of a `pool`.
+//! One request can cost thousands of times as much as another, so limiting the number of requests
+//! is not enough. `cost` measures the CPU time of each request and connection, and subtracts it
+//! from the caller's budget. If the budget is overdrawn, the caller's tasks wait in `pace` until it
+//! has refilled. Work that mostly waits, and so uses little CPU time, is limited differently: it
+//! must hold one of the permits of a `pool`.
 //!
 //! # Invariants
 //!
 //! * State machines get the time from the log entry. Other code uses the `Clock` and `Entropy`
 //!   traits (`clock`), and lints forbid direct access. This makes the simulation deterministic.
-//! * Timestamps follow a step of the system clock only once a majority of nodes confirms it.
-//! * Corrupt tables are quarantined, and rebuilt from the log or from peers. A node with a corrupt
-//!   journal rejoins under a new id. If only the last batch is damaged, it is truncated and the
-//!   node votes for no leader that may lack that batch (decision 0046).
-//! * A build that does not support the cluster's feature level refuses to start (`upgrade`).
+//! * If the system clock jumps, the node keeps deriving its timestamps from the previous time. It
+//!   adopts the new time only once most of the nodes that it reaches confirm it (decision 0057).
+//! * If the tables are so corrupt that they cannot be opened, the node sets them aside and rebuilds
+//!   them from the log or from peers. Smaller damage is repaired in place (decision 0022).
+//! * If the journal is corrupt, the node rejoins the cluster under a new id. The exception
+//!   is damage to only the journal's last batch. The node then truncates that batch. Because it may
+//!   already have acknowledged the batch, it votes for no candidate that may lack it (decision
+//!   0046).
+//! * The cluster's *feature level* determines which data formats nodes may write. A build that does
+//!   not support that level refuses to start (`upgrade`).
 //! * No blocking lock is held across an `await`.
 
 pub mod background;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-/// Queued bytes from which further lines are dropped: about two thousand lines.
+/// Once this many bytes are queued, further lines are dropped. That is about two thousand lines.
 const QUEUED_BYTES_MAX: usize = 256 << 10;
 
 /// A writer that never blocks. Each `write` is one line. Clones share the queue.
@@ -29,7 +29,7 @@ struct QueueState {
     lines: VecDeque<Vec<u8>>,
     /// Bytes in `lines` and in the line that is being written.
     bytes: usize,
-    /// Lines dropped since the log last reported it.
+    /// The number of lines that were dropped since the last log line that reported dropped lines.
     unreported: u64,
 }
 

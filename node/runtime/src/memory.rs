@@ -1,9 +1,10 @@
-//! The memory that this process may use, from which the caches take their default sizes.
+//! Finds out how much memory this process may use. The default sizes of the caches are derived from
+//! that.
 
 use std::fs::read_to_string;
 use std::path::Path;
 
-/// Assumed where the operating system does not say.
+/// The memory size to assume if the operating system does not report one.
 const ASSUMED_BYTES: u64 = 2 << 30;
 
 /// Returns the machine's memory or the lowest limit of the process's cgroups, in bytes.

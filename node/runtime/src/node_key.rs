@@ -39,10 +39,11 @@ pub fn is_missing(config: &Config) -> bool {
     is_absent && config.data.join(DATA_KEYS).exists()
 }
 
-/// Checks the node key's file, if it exists. A service manager may provide it only while the node runs.
+/// Checks the node key's file, if it exists. A missing file is not an error, because a service
+/// manager may provide the file only while the node runs.
 ///
 /// # Errors
-/// If it cannot be read, or is no key.
+/// If the file cannot be read, or does not contain a key.
 pub fn check(config: &Config) -> Result<(), StoreError> {
     let file = path(&config.data, &config.storage);
     if file.exists() { NodeKey::load(&file).map(drop) } else { Ok(()) }
@@ -72,9 +73,12 @@ pub struct KeyRotation {
     pub changed: bool,
 }
 
-/// Replaces the node key of a stopped node with the one in `new_key`, which is created if it is
-/// missing. Without `new_key`, a random key replaces the current file. An old key file inside the
-/// data directory is deleted. After an interruption, the same call completes the rotation.
+/// Replaces the node key of a stopped node.
+///
+/// The new key is the one in the file `new_key`, which is created if it is missing. Without
+/// `new_key`, the current key file is replaced with one that has a random key. If the old key file
+/// is inside the data directory, it is deleted. If the rotation is interrupted, repeating the same
+/// call completes it.
 ///
 /// # Errors
 /// [`StoreError::Locked`] while the node runs, [`StoreError::WrongKey`] if neither key opens the
@@ -112,7 +116,8 @@ pub fn rotate(config: &Config, new_key: Option<&Path>) -> Result<KeyRotation, St
     })
 }
 
-/// Encrypts the key ring with the key in `new`. Returns false if it already was.
+/// Re-encrypts the key ring with the node key in the file `new`. Returns `false` if the ring was
+/// already encrypted with that key.
 fn reencrypt(ring: &Path, old: &Path, new: &Path) -> Result<bool, StoreError> {
     let open = |key: &Path| DataCipher::open(ring, NodeKey::load(key)?, Box::new(SystemEntropy));
     let existed = new.exists();
@@ -122,7 +127,8 @@ fn reencrypt(ring: &Path, old: &Path, new: &Path) -> Result<bool, StoreError> {
     let sealer = open(old)?;
     let key = NodeKey::load_or_create(new, &SystemEntropy)?;
     if !existed {
-        // Root may run this for a node that is another user.
+        // Give the new key file the same owner as the old one, because root may run this for a node
+        // that runs as another user.
         let owner = fs::metadata(old).map_err(|error| StoreError::io(old, error))?.uid();
         match chown(new, Some(owner), None) {
             Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {
@@ -131,7 +137,9 @@ fn reencrypt(ring: &Path, old: &Path, new: &Path) -> Result<bool, StoreError> {
             _ => {}
         }
     }
-    // The node key changes last, so a repeated call does not skip the new data key.
+    // Add the new data key before changing the node key. If the rotation is interrupted and
+    // repeated, this function does nothing once the node key has changed. In the other order, an
+    // interruption between the two steps would mean that the data key is never added.
     sealer.rotate()?;
     sealer.change_node_key(key)?;
     Ok(true)

@@ -1,6 +1,8 @@
-//! HTTP requests to external servers: the client's trait, which the HTTP client of `transport`
-//! implements in production, and the signatures of
-//! [Standard Webhooks](https://www.standardwebhooks.com).
+//! Outgoing HTTP requests to external servers.
+//!
+//! This module defines the trait of the HTTP client, which the client in `transport` implements in
+//! production. It also signs requests as specified by [Standard
+//! Webhooks](https://www.standardwebhooks.com).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,7 +1,8 @@
-//! Sharing a node's resources between accounts (decision 0053).
+//! Shares a node's resources fairly between accounts (decision 0053).
 //!
-//! A [`FairPool`] refuses work beyond an account's share of a fixed number of slots.
-//! [`AccountLocks`] queues an account's long scans behind each other instead of behind everyone's.
+//! A [`FairPool`] has a fixed number of slots, and refuses work that would exceed an account's
+//! share of them. [`AccountLocks`] runs each account's long scans one at a time, so that a scan
+//! waits only for those of the same account.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -14,17 +15,21 @@ use proto::{Problem, ProblemCode};
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio::time::{Instant, timeout_at};
 
-/// An account may take a slot while more than this many are free for each slot that it holds. A
-/// single account gets a quarter of the pool, and shares shrink as the pool fills.
+/// An account may take another slot only while the number of free slots exceeds this factor times
+/// the slots that it already holds.
+///
+/// A single account can thus take a quarter of the pool, and each account's share shrinks as the
+/// pool fills.
 const FREE_PER_HELD: usize = 3;
 /// The retry delay suggested to a refused client.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Iterations of a scan between two yields to other tasks.
 const ITERATIONS_PER_YIELD: usize = 64;
 
-/// A fixed number of slots, of which no account can take all.
+/// A pool with a fixed number of slots, in which no single account can take all of them.
 pub struct FairPool {
-    /// What a slot is for, in the plural, as error messages name it.
+    /// What the slots are used for, as a plural noun such as "uploads". It appears in error
+    /// messages.
     subject: &'static str,
     usage: Arc<Mutex<Usage>>,
 }
@@ -32,7 +37,7 @@ pub struct FairPool {
 struct Usage {
     free: usize,
     held: BTreeMap<UserId, usize>,
-    /// Wakes the callers of [`FairPool::acquire`] that wait, by account.
+    /// For each account, a signal that wakes its callers that are waiting in [`FairPool::acquire`].
     waiting: BTreeMap<UserId, Weak<Notify>>,
 }
 

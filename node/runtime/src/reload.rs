@@ -162,8 +162,8 @@ mod tests {
         let reloaded = reload.reload().expect("a valid config");
         let applied = ["limits.sends.burst", "limits.sends.per_second", "log.filter"];
         assert_eq!(reloaded.applied, keys(&applied));
-        // The list has more keys than these, because the certificate paths depend on the data
-        // directory.
+        // Check only for these keys. `needs_restart` has others too, because changing the data
+        // directory also changes the certificate paths.
         for key in ["data", "log.json"] {
             assert!(reloaded.needs_restart.contains(&key.to_owned()), "{reloaded:?}");
         }

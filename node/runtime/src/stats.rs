@@ -2,7 +2,7 @@
 //!
 //! Handles are created once because the `metrics` macros look up the name on every call. Values
 //! that are only sampled at scrape time, and the description of every metric, are in the
-//! `admin::operations` module. Labels never hold a user, a conversation or any other unbounded
+//! `operator::operations` module. Labels never hold a user, a conversation or any other unbounded
 //! value.
 
 use std::sync::LazyLock;
@@ -26,10 +26,10 @@ pub static SENDS_THROTTLED: LazyLock<Counter> =
 /// Error responses delayed because their address exceeded `limits.rejected`.
 pub static REJECTIONS_THROTTLED: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_throttled_total", "reason" => "rejected_requests"));
-/// Waits of callers above `limits.cpu_ms`.
+/// How many times a caller had to wait because it exceeded `limits.cpu_ms`.
 pub(crate) static CPU_THROTTLED: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_throttled_total", "reason" => "cpu"));
-/// Waits of callers above `limits.log_bytes`.
+/// How many times a caller had to wait because it exceeded `limits.log_bytes`.
 pub(crate) static LOG_THROTTLED: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_throttled_total", "reason" => "log_bytes"));
 /// Assets stored on this node's disk, whether uploaded here or replicated.
@@ -44,7 +44,7 @@ pub static ASSET_BYTES_READ: LazyLock<Counter> =
 
 /// Receipts that this node's connections have submitted.
 pub static RECEIPTS: LazyLock<Counter> = LazyLock::new(|| counter!("synod_receipts_total"));
-/// Log commands in which they were proposed.
+/// Log commands in which those receipts were proposed.
 pub static RECEIPT_COMMANDS: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_receipt_commands_total"));
 
@@ -54,12 +54,13 @@ pub static SEARCH_MESSAGES_INDEXED: LazyLock<Counter> =
 
 /// Commands that other nodes have forwarded to this one as their group's leader.
 pub static PEER_PROPOSALS: LazyLock<Counter> = LazyLock::new(|| peer_requests("propose"));
-/// Requests of other nodes for this node's feature levels, which also measure round trips.
+/// Requests from other nodes for this node's feature levels. The senders also use these requests to
+/// measure round-trip times.
 pub static PEER_NODE_INFOS: LazyLock<Counter> = LazyLock::new(|| peer_requests("node_info"));
 /// Assets that other nodes have started to copy to this one.
 pub static PEER_ASSET_COPIES: LazyLock<Counter> = LazyLock::new(|| peer_requests("store_asset"));
-/// Requests of other nodes that are malformed or have no handler. The sender chooses their names,
-/// so those must not become labels.
+/// Requests from other nodes that are malformed or have no handler. They share one label, because
+/// the sender can choose any name for a request, and label values must be bounded.
 pub static PEER_UNKNOWN_REQUESTS: LazyLock<Counter> = LazyLock::new(|| peer_requests("unknown"));
 
 /// Registers the counter of one kind of request from other nodes. Keep the handle: this is too slow

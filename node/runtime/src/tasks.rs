@@ -58,7 +58,8 @@ impl TaskSet {
         self.spawn(name, Box::pin(task), false);
     }
 
-    /// Takes a boxed task, so that tokio's task harness is compiled only once for all of them.
+    /// Spawns a supervised task. The task is boxed, so that tokio's task harness is compiled only
+    /// once instead of once for each type of task.
     fn spawn(&mut self, name: &'static str, task: BoxFuture<'static, ()>, is_critical: bool) {
         let raft = self.raft.clone();
         let stop = self.stop.clone();

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// How often the health reported to peers is refreshed. Detecting a slow disk and stopping a node
-/// both take seconds, so this is often enough.
+/// How often a node refreshes the health status that it reports to its peers. This is often enough,
+/// because detecting a slow disk and stopping a node both take seconds.
 pub const HEALTH_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a connection may stay open after `GoAway`: enough for the client to connect elsewhere

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 /// A value that `thread_token` never returns.
 const NO_THREAD: usize = 0;
 
-/// Collects wakes from any thread and delivers them on one. Cheap to clone.
+/// Collects wakes from any thread and delivers them on the dispatcher's thread. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct WakeBatcher(Arc<WakeQueue>);
 
@@ -74,8 +74,9 @@ impl Drop for DispatcherGuard {
 impl WakeQueue {
     fn enqueue(&self, proxy: &Arc<BatchingWaker>) {
         let mut pending = self.pending.lock();
-        // Checked under the lock: a stopping dispatcher clears `dispatcher_thread` before its final
-        // drain.
+        // Check for a dispatcher while holding the lock. A dispatcher that stops clears
+        // `dispatcher_thread` before it drains the queue for the last time, so no wake can be
+        // queued after that drain and get lost.
         if self.dispatcher_thread.load(Ordering::Acquire) == NO_THREAD {
             drop(pending);
             proxy.wake_now();
@@ -105,9 +106,9 @@ struct BatchingWaker {
 
 impl BatchingWaker {
     fn wake_now(&self) {
-        // Clear the flag first, so that a wake after the task's next poll is queued again. A swap
-        // rather than a store, so the task sees the writes of the threads that found the flag
-        // already set.
+        // Clear the flag before waking the task, so that a wake after the task's next poll is
+        // queued again. Use a swap rather than a store, so that the task sees the writes of the
+        // threads that found the flag already set.
         self.queued.swap(false, Ordering::AcqRel);
         self.task.wake_by_ref();
     }
@@ -132,7 +133,8 @@ impl Wake for BatchingWaker {
 pub struct WakeBatched<F> {
     queue: Arc<WakeQueue>,
     future: Pin<Box<F>>,
-    /// Recreated when the future moves to another task.
+    /// The waker that is passed to the inner future in place of the task's own. It is recreated
+    /// when the future moves to another task.
     proxy: Option<(Arc<BatchingWaker>, Waker)>,
 }
 

@@ -1,8 +1,8 @@
 //! Runs one search across the shards of its conversations (scatter-gather).
 //!
-//! Every node asks the replicas of a shard in the same order, so a conversation is indexed on one of
-//! them, whichever node the client talks to. If no replica answers, the page names that shard's
-//! conversations as unavailable.
+//! Every node asks the replicas of a shard in the same order, so a conversation is indexed on only
+//! one replica, whichever node the client talks to. If no replica answers, the result page lists
+//! that shard's conversations as unavailable.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
@@ -22,9 +22,11 @@ use super::replica::{CATCH_UP_TIMEOUT, FindMatches, FoundMatches};
 use super::scope::{Position, ReadScope};
 use super::{Search, SearchHit, SearchMatch, SearchQuery};
 
-/// How long another node may take to catch up and to do its part.
+/// How long to wait for another node's answer. It covers the time for its replica to catch up and
+/// for its part of the search.
 const REMOTE_TIMEOUT: Duration = CATCH_UP_TIMEOUT.saturating_add(Duration::from_secs(3));
-/// Most positions that are sent out at once.
+/// Maximum number of search positions, one per conversation, that are sent to replicas in one
+/// round.
 const POSITIONS_PER_ROUND: usize = 256;
 /// A search stops indexing after this many bytes: about 45,000 messages of 300 bytes.
 const INDEX_BYTES_MAX: usize = 16 << 20;
@@ -45,7 +47,8 @@ pub struct SearchCoordinator {
 pub struct SearchRequest {
     /// What to look for.
     pub terms: SearchQuery,
-    /// Only matches that are older than this. It takes effect through [`SearchCoordinator::scope`].
+    /// If set, only matches that are older than this hit are returned. [`SearchCoordinator::scope`]
+    /// applies it when it chooses where the search starts.
     pub before: Option<SearchHit>,
     /// The most matches to return.
     pub limit: usize,
@@ -65,8 +68,8 @@ pub struct MatchPage {
     pub matches: Vec<SearchMatch>,
     /// Whether there is an older match.
     pub has_next: bool,
-    /// Whether the search stopped early, because too much was not indexed. There may be older
-    /// matches, and repeating the search gets further.
+    /// Whether the search stopped early because too many messages were not indexed yet. There may
+    /// be older matches, and repeating the search reaches further back.
     pub is_incomplete: bool,
     /// The conversations that are end-to-end encrypted, ascending.
     pub encrypted: Vec<ConversationId>,
@@ -81,8 +84,8 @@ impl SearchCoordinator {
         Self { local, shards, peers: PeerClient::default(), cluster: ClusterView::for_test() }
     }
 
-    /// Reads which messages of `conversations` are to be searched for `user`. The page is as recent
-    /// as this read.
+    /// Reads which messages of `conversations` are to be searched for `user`. The result page
+    /// reflects the state at the time of this read.
     ///
     /// # Errors
     /// On a storage error.
@@ -130,11 +133,14 @@ impl SearchCoordinator {
     ) -> Result<MatchPage, Problem> {
         let SearchScope { mut positions, encrypted, mut unavailable } = scope;
         let mut matches = NewestMatches::new(limit, None);
-        // Once `to_index` is spent, the search reads `to_read` more. Small reads follow the order of time more
-        // closely than segments, so the page gets the newest matches even of many conversations.
+        // After indexing `to_index` bytes, the search reads up to `to_read` more bytes without
+        // indexing them. It then reads only a few messages of a conversation at a time instead of a
+        // whole index segment, so it visits the messages of all conversations in nearly their time
+        // order. That way the page gets the newest matches even when there are many conversations.
         let mut to_index = index_bytes_max;
         let mut to_read = index_bytes_max / 8;
-        // Each node that has not answered for a shard.
+        // Each entry is a node and a shard for which that node has failed to answer during this
+        // search.
         let mut failed = BTreeSet::new();
         let shard_of = |slot| self.cluster.shard_of(slot);
         while to_read > 0 && !positions.is_empty() {
@@ -189,7 +195,8 @@ impl SearchCoordinator {
         self.cluster.read_replicas(slot).into_iter().filter(is_reachable)
     }
 
-    /// Returns the answer of `node`, or `None` if that is another node and it gave none.
+    /// Sends `request` to `node` and returns the answer, or `None` if `node` is a remote node that
+    /// did not answer.
     async fn ask(
         &self,
         node: NodeId,
@@ -202,7 +209,8 @@ impl SearchCoordinator {
         let response = response.inspect(|measured| cost::charge_cpu(measured.cpu_time));
         match response.map(|measured| measured.result) {
             Ok(Ok(answer)) => return Ok(Some(answer)),
-            // Asking the next replica would build a second index.
+            // Return the error instead of asking the next replica, because that replica would build
+            // a second index of the same conversations.
             Ok(Err(problem)) if problem.code != ProblemCode::Internal => return Err(problem),
             Ok(Err(_)) => tracing::debug!(%node, "a node could not read its tables for a search"),
             Err(error) => tracing::debug!(%node, %error, "a node did not answer a search"),

@@ -1,7 +1,8 @@
-//! Text folding: removes the differences that a search ignores.
+//! Text folding: normalizes text so that a search ignores differences such as case and accents.
 //!
-//! This is `NFKC_Casefold` (Unicode Standard, section 3.13) plus the removal of accents. Marks that
-//! spell a different word are kept: vowel signs, viramas, Thai tone marks and kana voicing marks.
+//! The folding is `NFKC_Casefold` (Unicode Standard, section 3.13) plus the removal of accents.
+//! Marks that turn a word into a different word are kept: vowel signs, viramas, Thai tone marks and
+//! kana voicing marks.
 
 use icu_casemap::CaseMapper;
 use icu_normalizer::properties::CanonicalCombiningClassMap;
@@ -12,9 +13,9 @@ use icu_properties::props::{
 };
 use unicode_segmentation::UnicodeSegmentation as _;
 
-/// In folded text, separates two tokens of the same word.
+/// The character that separates two tokens of the same word in folded text.
 pub(crate) const TOKEN_BOUNDARY: char = '\u{1F}';
-/// Stretches an Arabic word without changing it.
+/// The Arabic tatweel, a character that visually stretches a word without changing its meaning.
 const TATWEEL: char = '\u{640}';
 
 /// Folds `text`. The result has a space in place of each character that separates words.
@@ -26,7 +27,8 @@ pub(crate) fn fold(text: &str) -> String {
 pub(crate) fn fold_keeping_punctuation(text: &str) -> String {
     fold_with(text, |ch, folded| match ch {
         _ if ch.is_whitespace() || ch.is_control() => folded.push(' '),
-        // Keyboards replace the apostrophe as it is typed.
+        // Treat curly quotes as a plain apostrophe, because keyboards substitute them for it as the
+        // user types.
         '‘' | '’' => folded.extend([TOKEN_BOUNDARY, '\'', TOKEN_BOUNDARY]),
         _ => folded.extend([TOKEN_BOUNDARY, ch, TOKEN_BOUNDARY]),
     })
@@ -44,18 +46,21 @@ fn fold_with(text: &str, push_separator: impl Fn(char, &mut String)) -> String {
         _ => push_separator(ch, folded),
     };
     for word in text.split_inclusive(' ') {
-        // Finding graphemes is slow, and one emoji must not make it necessary for the whole text.
+        // Splitting text into graphemes is slow. Check each word separately, so that one emoji does
+        // not force the slow path for the whole text.
         if word.is_ascii() {
             word.chars().for_each(|ch| push(ch, &mut folded));
             continue;
         }
-        // Normalizing the word as a whole would compose the separate letters of ㅋㅠ into a syllable.
+        // Normalize each grapheme separately. Normalizing the word as a whole would compose
+        // separate Korean letters, such as ㅋㅠ, into one syllable.
         for grapheme in word.graphemes(true) {
             if grapheme.is_ascii() {
                 grapheme.chars().for_each(|ch| push(ch, &mut folded));
                 continue;
             }
-            // The letters that a symbol such as ™ decomposes into must not extend the token next to it.
+            // A symbol such as ™ decomposes into letters. Put token boundaries around it, so that
+            // these letters do not become part of the adjacent token.
             let boundary = grapheme.starts_with(is_symbol).then_some(TOKEN_BOUNDARY);
             folded.extend(boundary);
             normalize(grapheme).chars().for_each(|ch| push(ch, &mut folded));
@@ -67,7 +72,8 @@ fn fold_with(text: &str, push_separator: impl Fn(char, &mut String)) -> String {
 
 fn normalize(grapheme: &str) -> String {
     let decomposed = DecomposingNormalizer::new_nfkd().normalize_iter(grapheme.chars());
-    // On a symbol, as in `≠`, this stroke is a negation and no decoration.
+    // U+0338 is a combining stroke. On a symbol, as in `≠`, it means negation and is not a
+    // decoration, so it is kept.
     let is_negation = |ch: char| ch == '\u{338}' && !grapheme.starts_with(char::is_alphanumeric);
     let unaccented: String = decomposed.filter(|ch| is_negation(*ch) || !is_ignored(*ch)).collect();
     let caseless = CaseMapper::new().fold_string(&unaccented);
@@ -87,7 +93,8 @@ fn is_ignored(ch: char) -> bool {
         || GeneralCategory::for_char(ch) == GeneralCategory::EnclosingMark
 }
 
-/// Unifies letters that people interchange although Unicode does not equate them.
+/// Appends the letter `ch` to `folded`. Letters that people use interchangeably are mapped to the
+/// same letter, even though Unicode does not treat them as equivalent.
 fn push_letter(ch: char, folded: &mut String) {
     folded.push(match ch {
         // Alef wasla, alef maksura, Farsi yeh, keheh and teh marbuta, which vary with the keyboard.
@@ -97,7 +104,8 @@ fn push_letter(ch: char, folded: &mut String) {
         '\u{629}' => '\u{647}',
         // Katakana to hiragana.
         'ァ'..='ヶ' => char::from_u32(u32::from(ch) - 0x60).unwrap_or(ch),
-        // Latin letters such as ø, ł, đ and ı have no decomposition.
+        // Transliterate Latin letters such as ø, ł, đ and ı to ASCII. Unicode does not decompose
+        // them into a base letter and an accent, so removing accents has left them unchanged.
         _ if Script::for_char(ch) == Script::Latin => {
             let ascii = any_ascii::any_ascii_char(ch).chars().filter(char::is_ascii_alphanumeric);
             return folded.extend(ascii.map(|ch| ch.to_ascii_lowercase()));

@@ -1,7 +1,9 @@
-//! The index: which [segments](super::segment) exist, and whether they are still valid.
+//! The search index: a catalog of which [segments](super::segment) exist, and whether they are
+//! still valid.
 //!
-//! That catalog is only in memory, so the files need no fsync and a crash needs no recovery. Nobody
-//! tells the index of an edit or a deletion. It reads the conversation's changes before each use.
+//! The catalog is only in memory, so the segment files need no fsync and a crash needs no recovery.
+//! The index is not notified of edits and deletions. Instead, it reads a conversation's changes
+//! before each use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
@@ -20,18 +22,25 @@ use store::{BlobStore, StoreError};
 use super::matches::searchable_text;
 use super::{SearchHit, SearchQuery, segment};
 
-/// The index covers this many conversations, and drops the one that was searched longest ago.
+/// Maximum number of conversations in the index. Beyond it, the least recently searched one is
+/// dropped.
 const CONVERSATIONS_MAX: NonZeroUsize = NonZeroUsize::new(50_000).expect("not zero");
 /// A segment ends after this many messages.
 const SEGMENT_MESSAGES_MAX: u64 = 1024;
-/// A segment also ends after this much work: see [`work_bytes`].
+/// A segment also ends once building it has taken this much work, as measured by [`work_bytes`].
 const SEGMENT_BYTES_MAX: usize = 1 << 20;
-/// A segment below this fraction of both limits is built again together with the messages that follow
-/// it, so that a conversation that is searched while it grows does not end up in many small files.
+/// A segment counts as small if it is below both segment limits divided by this number.
+///
+/// A small segment is rebuilt together with the messages that follow it, so that a conversation
+/// that is searched while it grows does not end up in many small files.
 const SMALL_DIVISOR: u64 = 4;
-/// The work of reading a segment. It does not depend on the file, which may cover hidden messages.
+/// The amount of work that is counted for reading a segment.
+///
+/// It is a constant rather than the file's size. The file may also cover messages that are hidden
+/// from the caller, and those must not affect the caller's search.
 const LOOKUP_WORK_BYTES: usize = 8 << 10;
-/// Messages per read. Fewer than this are not worth indexing.
+/// The number of messages in one read. A range with fewer messages is read directly, because it is
+/// not worth indexing.
 pub(crate) const MESSAGES_PER_READ: u64 = 32;
 /// Changes per read.
 const CHANGES_PER_READ: usize = 256;
@@ -47,32 +56,36 @@ pub(crate) struct Index {
     conversations: Mutex<LruCache<ConversationId, Arc<Mutex<Catalog>>>>,
     /// The number of the next file.
     next_file: AtomicU64,
-    /// Shared during a lookup, so that a compaction can wait for those in progress.
+    /// Lookups hold this lock for reading, so that a compaction can wait for the lookups in
+    /// progress.
     lookups: RwLock<()>,
 }
 
 /// The segments of one conversation.
 struct Catalog {
-    /// The changes up to this one are reflected in [`Segment::changed`].
+    /// The conversation's changes up to this number are reflected in [`Segment::changed`].
     change: ChangeNumber,
-    /// By the seq of their last message. They do not overlap.
+    /// The segments, keyed by the seq of their last message. They do not overlap.
     segments: BTreeMap<Seq, Segment>,
 }
 
 #[derive(Clone, Copy)]
 struct Segment {
     file: u64,
-    /// The first message, from which the offsets count.
+    /// The segment's first message. The offsets in the segment's file are relative to its seq.
     first: SearchHit,
-    /// The newest message that has been edited or deleted since it was indexed.
+    /// The newest message in this segment that has been edited or deleted since it was indexed.
     changed: Option<Seq>,
-    /// Whether it has too few messages and bytes to be kept as it is.
+    /// Whether the segment has so few messages and bytes that it should be rebuilt with the
+    /// messages that follow it.
     is_small: bool,
 }
 
 impl Segment {
-    /// Whether its messages from `from` on are as they were indexed. A change to a message that the
-    /// caller may not read costs them nothing.
+    /// Returns whether the segment's messages from `from` on are unchanged since they were indexed.
+    ///
+    /// Earlier messages are ignored, so a change to a message that the caller may not read causes
+    /// no extra work for that caller.
     fn is_valid_from(&self, from: Seq) -> bool {
         self.changed.is_none_or(|changed| changed < from)
     }
@@ -90,12 +103,12 @@ pub(crate) struct Lookup<'a> {
     pub(crate) may_index: bool,
 }
 
-/// The answer for the newest messages of a [`Lookup`].
+/// The result of a [`Lookup`]. It covers the newest part of the requested range, from `first` on.
 pub(crate) enum Found {
     /// From the message `first` on, only the `candidates` can match.
     Indexed { first: SearchHit, candidates: Vec<Seq>, work: Work },
-    /// The messages from `first` on are not indexed, and have to be read. `is_postponed` unless they
-    /// are too few to index.
+    /// The messages from `first` on are not indexed, and have to be read directly. `is_postponed`
+    /// is true if indexing them was put off, and false if they are too few to index.
     NotIndexed { first: Seq, is_postponed: bool },
 }
 
@@ -103,7 +116,8 @@ pub(crate) enum Found {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Work {
     pub(crate) bytes: usize,
-    /// The part of it that repeating the search will not need once the index is complete.
+    /// The part of the work that was spent on messages that were not indexed yet. Once the index is
+    /// complete, a repeated search does not have to do this work.
     pub(crate) unindexed_bytes: usize,
 }
 
@@ -203,7 +217,7 @@ impl Index {
             }
             stats::SEARCH_MESSAGES_INDEXED.increment(messages.len() as u64);
         }
-        // They have all expired since the head was read.
+        // All of these messages have expired since the conversation's head was read.
         let Some(first) = first else {
             return Ok(Found::NotIndexed { first: from, is_postponed: false });
         };
@@ -218,7 +232,9 @@ impl Index {
             Ok(()) => drop(catalog.segments.insert(to, segment)),
             Err(error) => {
                 tracing::debug!(%error, "cannot store a part of the search index");
-                // Repeating the search would get no further, so it has to go on.
+                // The segment could not be stored, so repeating the search would not get any
+                // further than this attempt. Therefore do not count this work as indexing: the
+                // search then continues, instead of stopping and reporting an incomplete page.
                 work.unindexed_bytes = 0;
             }
         }
@@ -237,7 +253,9 @@ impl Index {
     /// Drops every segment that has a changed or expired message, and deletes all files that are
     /// not in use. Blocks.
     pub(crate) fn compact(&self, tables: &ShardReader) -> Result<(), StoreError> {
-        // A later file holds only what the tables hold now or later.
+        // Files that are created after this point are built from the tables as they are now or
+        // later. They cannot contain text that is already erased, so this compaction need not
+        // delete them.
         let first_new_file = {
             let _no_lookups = self.lookups.write();
             self.next_file.load(Ordering::Relaxed)
@@ -267,7 +285,8 @@ impl Index {
         writer.finish_without_sync()
     }
 
-    /// Returns `None` if the file is missing or damaged. It is then built again.
+    /// Reads a segment's file. Returns `None` if it is missing or damaged, in which case the
+    /// segment is rebuilt.
     fn read_file(&self, file: u64) -> Option<bytes::Bytes> {
         let blob = self.blobs.open(&file_name(file)).ok()??;
         blob.read(0, usize::try_from(blob.bytes()).ok()?).ok()
@@ -278,18 +297,21 @@ impl Index {
     }
 
     fn remove_file(&self, file: u64) {
-        // The next compaction tries again, and reports a failure.
+        // Ignore an error here. The next compaction tries to remove the file again, and reports it
+        // if that fails.
         let _ = self.blobs.remove(&file_name(file));
     }
 }
 
-/// The first two characters spread the files over 16 directories.
+/// Returns the name of the segment file with this number. The first two characters of the name
+/// spread the files over 16 directories.
 fn file_name(file: u64) -> String {
     format!("{:02x}{file:016x}", file % 16)
 }
 
 impl Catalog {
-    /// Marks the segments whose messages were edited or deleted up to `head`.
+    /// Reads the conversation's changes up to `head`, and marks the segments whose messages were
+    /// edited or deleted.
     fn read_changes(
         &mut self,
         replica: &ShardReader,
@@ -313,7 +335,8 @@ impl Catalog {
 }
 
 impl Lookup<'_> {
-    /// Returns `None` if `file` is malformed.
+    /// Finds the candidate messages for this lookup in `file`, the contents of `segment`. Returns
+    /// `None` if the file is malformed.
     fn search(&self, segment: Segment, file: &[u8], mut work: Work) -> Option<Found> {
         let offsets = segment::candidates(file, self.query)?.into_iter();
         let seqs = offsets.map(|offset| Seq(segment.first.seq.0 + u64::from(offset)));

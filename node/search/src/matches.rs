@@ -1,4 +1,4 @@
-//! The matches of a search, their order, and how many of them make a page.
+//! Defines the matches of a search and their order, and collects the newest ones into a page.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,8 +9,10 @@ use serde::{Deserialize, Serialize};
 use shard::read::attachments::file_name;
 use shard::read::history::scan::{PAGE_BYTES_MAX, PageSize, message_bytes};
 
-/// A message's place in the order of results, which the field order defines. Times never decrease
-/// within a conversation, so there it is also the order of seqs.
+/// A message's place in the order of results. Hits are compared field by field.
+///
+/// Timestamps never decrease within a conversation, so the hits of one conversation are also
+/// ordered by seq.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SearchHit {
     /// When the message was stored.
@@ -51,7 +53,8 @@ pub(crate) struct NewestMatches {
 }
 
 impl NewestMatches {
-    /// `overflow` is a match that is already known not to fit.
+    /// Creates an empty page for up to `limit` matches. `overflow`, if given, is a match that is
+    /// already known not to fit on the page.
     pub(crate) fn new(limit: usize, overflow: Option<SearchHit>) -> Self {
         Self { limit, matches: BTreeMap::new(), overflow }
     }
@@ -86,7 +89,8 @@ impl NewestMatches {
         self.matches.retain(|hit, _| self.overflow.is_none_or(|overflow| overflow < *hit));
     }
 
-    /// Returns the matches that are newer than `unsearched`, newest first.
+    /// Returns the matches that are newer than `unsearched`, newest first. `unsearched` is the
+    /// newest message that the search has not reached yet, if there is one.
     pub(crate) fn newer_than(self, unsearched: Option<SearchHit>) -> Vec<SearchMatch> {
         let newest = self.matches.into_iter().rev();
         newest

@@ -1,4 +1,5 @@
-//! A replica's part of a search: one bounded request, from this node or another.
+//! A replica's part of a search: answers a request from this node or another, doing a bounded
+//! amount of work.
 
 use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::Arc;
@@ -23,12 +24,14 @@ use super::matches::{NewestMatches, searchable_text};
 use super::scope::Position;
 use super::{Search, SearchHit, SearchMatch, SearchQuery};
 
-/// A request ends with the step that takes it to this much [`Work`], about 20 ms. Its caller is then
-/// charged and slowed down before it can ask for more.
+/// The limit on the [`Work`] of one request, about 20 ms.
+///
+/// The request ends after the step that reaches this limit. Its caller is then charged and slowed
+/// down before it can ask for more.
 const REQUEST_BYTES: usize = 1 << 20;
 /// How long a request waits for a replica that is behind.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often it checks.
+/// How often a waiting request checks whether the replica has caught up.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Asks a node to continue a search from `positions`.
@@ -51,7 +54,8 @@ pub(crate) struct FoundMatches {
     pub(crate) matches: NewestMatches,
     /// The new positions in the conversations that are not finished.
     pub(crate) positions: Vec<Position>,
-    /// The slots that this node does not hold, or in which it is behind.
+    /// The slots that this node has not searched, because it has no replica of them or its replica
+    /// is behind.
     pub(crate) declined: BTreeSet<u16>,
     /// See [`Work::unindexed_bytes`].
     pub(crate) unindexed_bytes: usize,
@@ -70,8 +74,8 @@ impl PeerRequest for FindMatches {
 }
 
 impl Search {
-    /// Answers other nodes' requests from now on. A node without search has no handler, so they ask
-    /// the next replica.
+    /// Registers the RPC handler for other nodes' search requests. A node with search disabled has
+    /// no handler, so the other nodes ask the next replica.
     pub fn register_requests(
         &self,
         handlers: &RpcHandlers,
@@ -147,7 +151,8 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Takes steps, always from the newest position, until the page or the work is complete. Blocks.
+    /// Repeatedly advances the newest position by one step, until the page is complete or the work
+    /// limit is reached. Blocks.
     fn run(mut self, shards: &Shards) -> Result<FoundMatches, StoreError> {
         let mut pending = BinaryHeap::from(self.request.positions.clone());
         let mut positions = Vec::new();
@@ -161,7 +166,8 @@ impl Walk<'_> {
             });
             match step {
                 Ok(Some(next)) => pending.extend(next.map(|next| Position { next, ..position })),
-                // The errors mean that the shard was split or moved meanwhile, or awaits a repair.
+                // These errors mean that the shard has been split or moved in the meantime, or is
+                // waiting for a repair. Decline the slot, as for a replica that is behind.
                 Ok(None) | Err(StoreError::NotLocal { .. } | StoreError::Damaged { .. }) => {
                     declined.insert(position.next.conversation.slot());
                     positions.push(position);
@@ -175,7 +181,8 @@ impl Walk<'_> {
         Ok(FoundMatches { matches, positions, declined, unindexed_bytes })
     }
 
-    /// Searches one segment or a few messages, from `next` back. Returns where to go on, if anywhere.
+    /// Searches one segment or a few messages, backwards from `next`. Returns the position at which
+    /// to continue, or `None` if the conversation is finished.
     fn step(
         &mut self,
         replica: &ShardReader,
@@ -216,8 +223,8 @@ impl Walk<'_> {
         Ok(oldest.map(|oldest| SearchHit { seq: Seq(oldest.seq.0 - 1), ..oldest }))
     }
 
-    /// Reads the messages in `from..=to`, and keeps those that match. Returns the oldest one read;
-    /// `None` if they have expired.
+    /// Reads the messages in `from..=to`, and keeps those that match. Returns the oldest message
+    /// that it read, or `None` if all of them have expired.
     fn verify(
         &mut self,
         replica: &ShardReader,

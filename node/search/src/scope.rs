@@ -1,4 +1,5 @@
-//! Where a search starts in each conversation. Any replica answers this, without an index.
+//! Finds where a search starts in each conversation. Any replica can answer this query, because it
+//! needs no index.
 
 use chat::{ChangeNumber, ConversationId, Seq, UserId};
 use serde::{Deserialize, Serialize};
@@ -15,28 +16,32 @@ pub fn register_queries(server: &QueryServer) {
     server.register::<Batch<ReadScope>>();
 }
 
-/// How far back a search has come in one conversation. A newer position is greater.
+/// How far back a search has come in one conversation. Positions are ordered so that the one at the
+/// newer message is greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Position {
-    /// The newest message that has not been searched. Its real time may be earlier than this one.
+    /// The newest message that has not been searched yet. The timestamp here is an upper bound: the
+    /// message's real timestamp may be earlier.
     pub(crate) next: SearchHit,
-    /// The conversation's last change when the search began. A replica that lacks it, or lacks
-    /// `next`, is too far behind to answer.
+    /// The number of the conversation's last change when the search began. A replica that has not
+    /// applied this change, or does not have the message `next`, is too far behind to answer.
     pub(crate) change: ChangeNumber,
 }
 
-/// Reads the scope of each conversation; `None` if `user` is not a member.
+/// A query that reads which part of each conversation a search covers. A conversation's result is
+/// `None` if `user` is not a member.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadScope {
     pub(crate) user: UserId,
-    /// The cursor of the page.
+    /// The pagination cursor: only messages that are older than this hit are searched.
     pub(crate) before: Option<SearchHit>,
 }
 
 /// The part of a conversation that a search covers.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ConversationScope {
-    /// `None` if the member may read no message before the cursor.
+    /// The position at which the search starts, or `None` if there is no message before the cursor
+    /// that the member may read.
     pub(crate) start: Option<Position>,
     pub(crate) is_encrypted: bool,
 }
@@ -67,8 +72,8 @@ impl KeyRead for ReadScope {
     }
 }
 
-/// Finds the newest message from `first` to just before `last` that is older than `before`, by binary
-/// search.
+/// Finds the newest message that is older than `before`, by binary search. It searches the seqs
+/// from `first` up to, but not including, that of `last`.
 fn newest_before(
     replica: &ShardReader,
     before: SearchHit,
@@ -81,7 +86,7 @@ fn newest_before(
     while low < high {
         let middle = low.midpoint(high);
         let message = replica.messages(last.conversation, MessageRange::single(Seq(middle)))?.pop();
-        // A message that has just expired is missing, and older than all others.
+        // A message that has just expired is missing. Treat it as older than all others.
         match message.as_ref().map(SearchHit::from) {
             Some(hit) if hit >= before => high = middle,
             older => (low, newest) = (middle + 1, older),

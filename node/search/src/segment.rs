@@ -7,7 +7,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::tokenizer::{SearchQuery, index_terms};
 
-/// Encodes the segment of `texts`. An offset must not occur twice, and they must ascend.
+/// Encodes a segment from `texts`, which are pairs of a message's offset and its text. The offsets
+/// must be strictly ascending.
 pub(crate) fn encode<'a>(texts: impl Iterator<Item = (u16, &'a str)>) -> Vec<u8> {
     let messages: Vec<_> = texts.map(|(offset, text)| (offset, index_terms(text))).collect();
     let mut postings: HashMap<&str, Vec<u8>> = HashMap::new();

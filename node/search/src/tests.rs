@@ -15,7 +15,8 @@ use store::{ExecutionMode, MemoryDisk, SingleBlobDir};
 use super::coordinator::MatchPage;
 use super::*;
 
-/// The texts of [`Fixture::fill_large`], of which 16 make a request.
+/// The size of each text of [`Fixture::fill_large`]. Sixteen of them use up the work limit of one
+/// request.
 const LARGE_BYTES: usize = 64_000;
 
 /// A group of Alice's, which hides its history from new members.
@@ -47,7 +48,7 @@ fn with_messages(texts: &[&str]) -> Fixture {
     fixture
 }
 
-/// Like [`with_messages`], followed by so many others that a search indexes them all.
+/// Like [`with_messages`], but then adds enough other messages that a search indexes all of them.
 async fn with_indexed(texts: &[&str]) -> Fixture {
     let fixture = with_messages(texts);
     fixture.fill(40);
@@ -292,7 +293,8 @@ async fn hidden_messages_are_not_indexed_and_affect_neither_page_nor_mark() {
     assert_eq!(bobs_page().await, (vec![83], false, false));
     assert!(fixture.is_on_disk("visible") && !fixture.is_on_disk("hidden"));
 
-    // Alice's search makes a segment of both parts, and then she edits the hidden one.
+    // Alice's search builds one segment with both the messages that are hidden from Bob and those
+    // that he can see. Then she edits a hidden message.
     fixture.fake.install_snapshot();
     assert!(fixture.page("alice", &[fixture.id], "red", 10, None).await.is_incomplete);
     fixture.change(82, MessageOp::edit("red again"));

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::folding::{TOKEN_BOUNDARY, fold, fold_keeping_punctuation, is_mark};
 
-/// The marks that enclose a phrase. Keyboards replace the first by the others as it is typed.
+/// The quotation marks that enclose a phrase. Keyboards replace a typed `"` with one of the others.
 const QUOTES: [char; 7] = ['"', '“', '”', '„', '«', '»', '＂'];
 /// Longer tokens are truncated to this many bytes.
 const TOKEN_BYTES_MAX: usize = 256;
@@ -51,10 +51,12 @@ impl SearchQuery {
             join_terms(&folded).split_whitespace().map(str::to_owned).collect();
         let prefix = terms.pop_if(|_| is_prefix);
         if is_prefix {
-            // Without its closing space, the word also matches longer ones.
+            // Remove the space after the last word, so that it also matches longer words that start
+            // with it.
             words.last_mut()?.pop();
         }
-        // The last part follows the last quote, so an unclosed quote encloses nothing.
+        // Splitting at the quotation marks makes every second part a phrase. The part after the
+        // last quotation mark is never a phrase, so an unclosed quote has no effect.
         let parts: Vec<&str> = input.split(QUOTES).collect();
         let quoted = parts[..parts.len() - 1].iter().skip(1).step_by(2);
         let phrases = quoted.map(|phrase| join_tokens(&fold_keeping_punctuation(phrase))).collect();
@@ -98,7 +100,8 @@ pub(crate) fn index_terms(text: &str) -> String {
     if text.is_ascii() { ascii_terms(text) } else { join_terms(&fold_message(text)) }
 }
 
-/// Returns the same terms as the general path, in one pass and with one allocation.
+/// The fast path of `index_terms` for ASCII text. It returns the same terms as the general path,
+/// but in one pass and with one allocation.
 fn ascii_terms(text: &str) -> String {
     let mut terms = Vec::with_capacity(text.len() + 1);
     for word in text.as_bytes().split(|byte| !byte.is_ascii_alphanumeric()) {
@@ -115,7 +118,8 @@ fn fold_message(text: &str) -> String {
     fold(&both_readings(text))
 }
 
-/// If `text` has [`OPTIONAL_SPACES`], returns both ways to read it.
+/// If `text` contains [`OPTIONAL_SPACES`], returns it twice: once unchanged, and once with ordinary
+/// spaces in their place. Both spellings can then be found.
 fn both_readings(text: &str) -> Cow<'_, str> {
     if !text.is_ascii() && text.contains(OPTIONAL_SPACES) {
         format!("{text} {}", text.replace(OPTIONAL_SPACES, " ")).into()
@@ -141,9 +145,12 @@ fn join_terms(folded: &str) -> String {
     joined
 }
 
-/// Returns the tokens with a space around each, so that a substring search matches whole tokens. A
-/// second space between words keeps a match from spanning two of them. It is omitted between a
-/// script with spaces and one without, where people write both `3 月` and `3月`.
+/// Returns the tokens with a space around each, so that a substring search matches only whole
+/// tokens.
+///
+/// Words are separated by a second space, which keeps a match from spanning two words. That second
+/// space is omitted between a script that uses spaces and one that does not, because people write
+/// both `3 月` and `3月`.
 fn join_tokens(folded: &str) -> String {
     let mut joined = String::from(" ");
     let mut was_unspaced = None;
@@ -175,8 +182,8 @@ fn split_tokens(mut word: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Whether the letter `ch` is of a script in which lines break without a space (UAX #14). That
-/// includes Korean, which attaches particles to words.
+/// Returns whether the letter `ch` belongs to a script in which a line may break where there is no
+/// space (UAX #14). That includes Korean, which attaches particles to words.
 fn is_unspaced(ch: char) -> bool {
     !ch.is_ascii()
         && matches!(

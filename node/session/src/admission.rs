@@ -1,11 +1,13 @@
 //! Applies the node's admission control to one connection without reordering its messages.
 //!
-//! A client that pipelines has sent further messages by the time it learns of a refusal. Storing
-//! one of those would put it before the refused message. The connection therefore refuses that
-//! conversation's messages until the refused one arrives again, as in the go-back-N protocol.
+//! A client that pipelines has already sent further messages by the time it learns that one was
+//! refused. If the node stored one of those, it would end up before the refused message, which the
+//! client resends later. The connection therefore refuses all messages to that conversation until
+//! the refused one arrives again, as in the go-back-N protocol.
 //!
-//! It does the same when a shard refuses a message as overloaded. Messages that it admitted before
-//! it learned of that refusal are not cancelled, and the shard may still store them.
+//! The connection does the same when a shard refuses a message as overloaded. However, messages
+//! that it admitted before it learned of that refusal are not cancelled, and the shard may still
+//! store them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,10 +19,14 @@ use tokio::time::Instant;
 use super::protocol::Ticket;
 use super::sends::SENDS_IN_FLIGHT_MAX;
 
-/// A client that sends another message this long after a refusal has dropped the refused one.
+/// How long to wait for the resend of a refused message. If the client sends a different message
+/// after this time, it is assumed to have dropped the refused one.
 const RESEND_TIMEOUT: Duration = OVERLOAD_RETRY_AFTER.saturating_add(Duration::from_secs(1));
-/// Limit on the conversations that wait for a resend. At the limit, messages to all other
-/// conversations are refused too, so only refusals of messages already in flight can exceed it.
+/// Maximum number of conversations that wait for a resend.
+///
+/// At the limit, new messages to all other conversations are refused too, without being tracked.
+/// The number can therefore exceed the limit only if messages that were already in flight are
+/// refused.
 const CONVERSATIONS_MAX: usize = SENDS_IN_FLIGHT_MAX;
 
 /// The earliest refused message of a conversation, which the client must resend first.
@@ -35,7 +41,8 @@ struct AwaitedResend {
 pub(crate) struct SendAdmission {
     permits: SendPermits,
     awaited: BTreeMap<ConversationId, AwaitedResend>,
-    /// The client has failed to resend a refused message, so waiting would only delay it.
+    /// Whether the client has ever failed to resend a refused message. If so, the connection no
+    /// longer waits for resends, because waiting would only delay this client.
     client_skips_resends: bool,
 }
 
@@ -74,8 +81,10 @@ impl SendAdmission {
         is_admitted
     }
 
-    /// Refuses the conversation's further messages until this refused one is resent, unless an
-    /// earlier one is already awaited. A shard's refusals can arrive in any order.
+    /// Refuses further messages to the conversation until this refused message is resent.
+    ///
+    /// Does nothing if the connection is already waiting for the resend of an earlier message. That
+    /// check is needed because a shard's refusals can arrive in any order.
     pub(crate) fn await_resend(
         &mut self,
         now: Instant,

@@ -1,9 +1,12 @@
-//! Per-conversation queues of the messages and changes that wait behind one whose approval is
-//! pending: a call of the before-send hook, or granting the conversation access to its
-//! attachments.
+//! Per-conversation queues for the messages and changes that wait behind a proposal whose approval
+//! is pending.
 //!
-//! This preserves send order without affecting other conversations. Queued proposals are
-//! unanswered, so the session's in-flight limits bound their number, and the driver their bytes.
+//! A proposal needs an approval if the before-send hook must be called for it, or if the
+//! conversation must be granted access to its attachments.
+//!
+//! The queues preserve the send order within a conversation without delaying other conversations.
+//! Queued proposals have not been answered yet, so the session's in-flight limits bound their
+//! number. The driver bounds their total size.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +19,7 @@ use crate::send::Proposal;
 pub(crate) struct QueuedProposal {
     pub(crate) ticket: Ticket,
     pub(crate) proposal: Proposal,
-    /// The size of its content when it arrived.
+    /// The size of the proposal's content when it arrived.
     pub(crate) bytes: usize,
 }
 
@@ -33,8 +36,8 @@ impl QueuedProposal {
     }
 }
 
-/// The queues of one connection. A conversation has one, possibly empty, while an approval is
-/// pending.
+/// The queues of one connection. A conversation has a queue, possibly an empty one, for as long as
+/// an approval is pending in it.
 #[derive(Debug, Default)]
 pub(crate) struct ApprovalQueues(BTreeMap<ConversationId, VecDeque<QueuedProposal>>);
 
@@ -52,12 +55,13 @@ impl ApprovalQueues {
         }
     }
 
-    /// Holds back the conversation's further proposals.
+    /// Makes the conversation's further proposals wait in its queue.
     pub(crate) fn block(&mut self, id: ConversationId) {
         self.0.entry(id).or_default();
     }
 
-    /// Takes the conversation's oldest waiting proposal. If there is none, stops holding back.
+    /// Takes the conversation's oldest waiting proposal. If there is none, unblocks the
+    /// conversation, so that new proposals no longer wait.
     pub(crate) fn next_or_unblock(&mut self, id: ConversationId) -> Option<QueuedProposal> {
         let next = self.0.get_mut(&id)?.pop_front();
         if next.is_none() {

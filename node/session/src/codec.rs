@@ -1,8 +1,8 @@
 //! The two wire encodings of a session: protobuf frames, and the JSON of
 //! `docs/design/specification.md`.
 //!
-//! A codec only translates between frames and session types. Its one decision is how much goes into
-//! a frame.
+//! A codec only translates between frames and session types. The only thing that it decides by
+//! itself is how much data goes into one frame.
 
 mod binary;
 mod json;
@@ -27,21 +27,22 @@ pub(crate) use self::json::{AckStatuses, READS_PER_ITERATION};
 use super::RedirectAddresses;
 use super::protocol::{ClientRequest, SessionOutput};
 
-/// Bytes of messages per frame. A single message may be larger.
+/// Maximum number of bytes of messages in one frame, unless a single message is larger.
 ///
-/// Most clients see no progress until a frame has arrived completely. At 64 kbit/s, a frame of this
-/// size takes two seconds.
+/// Frames are kept small because most clients see no progress until a frame has arrived completely.
+/// At 64 kbit/s, a frame of this size takes two seconds.
 const BATCH_BYTES_MAX: usize = WRITE_BATCH_BYTES / 4;
 
-/// Bytes of messages per history page. Far below the frame size limit, because the last message may
-/// be of maximum size.
+/// The number of bytes of messages at which a history page ends. It is far below the frame size
+/// limit, because the page's last message may exceed it by up to the maximum message size.
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
 const _: () = assert!(PAGE_BYTES_MAX + chat::limits::MESSAGE_BYTES_MAX < FRAME_BYTES_MAX);
 
 /// The most that JSON escaping expands one byte: a control character is written as `\u0001`.
 const JSON_ESCAPE_BYTES_MAX: usize = 6;
-/// The longest user id in a JSON list: every character is an escaped quote.
+/// The maximum encoded size of a user id in a JSON list. In the worst case, every character is a
+/// quote that must be escaped.
 const JSON_ID_BYTES_MAX: usize = 2 * ID_BYTES_MAX + 3;
 
 const _: () = assert!(
@@ -135,7 +136,8 @@ impl Codec {
         }
     }
 
-    /// Returns the JSON codec, for which the driver reads delivery statuses.
+    /// Returns the JSON codec, if this connection uses it. The driver needs it in order to supply
+    /// the delivery statuses that the JSON protocol reports.
     pub(crate) fn as_json(&mut self) -> Option<&mut json::JsonCodec> {
         match self {
             Self::Binary(_) => None,

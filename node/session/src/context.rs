@@ -53,7 +53,8 @@ pub struct SessionContext {
     pub watches: WatchRegistry,
     /// Posts typing indicators to this node's sessions.
     pub typing: TypingNotifier,
-    /// Makes sessions known to the other nodes, and sends typing indicators to theirs.
+    /// Registers this node's sessions with the other nodes, and sends typing indicators to the
+    /// sessions on those nodes.
     pub other_nodes: Arc<dyn RemotePresence>,
     /// Subscribes sessions to the events of the shards that this node does not serve.
     pub remote_events: RemoteEvents,

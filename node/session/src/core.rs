@@ -31,7 +31,7 @@ use super::protocol::{Action, ClientRequest, Credentials, PendingChange, Session
 use super::sends::PendingSends;
 use super::typing::TypingTracker;
 
-/// No frame is read while this many confirmations are unanswered.
+/// Maximum number of unanswered confirmations. At the limit, the session reads no further frames.
 const CONFIRMATIONS_MAX: usize = 1024;
 /// How long a new connection may take to send its access token.
 pub(crate) const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,10 +64,11 @@ enum Phase {
 #[derive(Debug)]
 pub(crate) struct Session {
     phase: Phase,
-    /// Set while the connection depends on a token of an issuer. Boxed: most connections have none.
+    /// Set while the connection is authenticated by a token from an external issuer, and so must
+    /// close when that token expires. Boxed, because most connections have no such token.
     expiry: Option<Box<TokenExpiry>>,
-    /// A token that was presented on the open connection is being verified. No frame is read
-    /// meanwhile, so a client cannot have many verified at once.
+    /// Whether a token that was presented on the open connection is being verified. No frame is
+    /// read meanwhile, so a client cannot start many verifications at once.
     renewing: bool,
     deliveries: DeliveryTracker,
     freshness: Freshness,
@@ -79,14 +80,16 @@ pub(crate) struct Session {
     /// Message operations and change confirmations that await their outcome.
     pending_changes: BTreeMap<Ticket, PendingChange>,
     typing: TypingTracker,
-    /// The connection tracks some conversations only once they change.
+    /// Whether the connection starts without loading all of the user's conversations, and begins to
+    /// track the others only when they change.
     tracks_lazily: bool,
     /// Messages are sent together with their delivery status (JSON clients).
     with_status: bool,
     /// The user is away from the client, so the connection does not suppress push notifications.
     is_background: bool,
     next_ticket: Ticket,
-    /// Other members' progress in conversations whose position is not loaded yet.
+    /// For each conversation whose position is not loaded yet, the messages that other members have
+    /// received or read in the meantime.
     early_progress: BTreeMap<ConversationId, SeqRanges>,
     /// Requests that arrived in the same frame as the token, deferred until it is verified. No
     /// further frame is read meanwhile.
@@ -169,7 +172,8 @@ impl Session {
         })
     }
 
-    /// Like [`Self::poll_action`], if the next action is [`Action::Emit`].
+    /// Like [`Self::poll_action`], but takes the next action only if it is [`Action::Emit`], and
+    /// returns its output.
     pub(crate) fn poll_output(&mut self) -> Option<SessionOutput> {
         match self.actions.pop_front()? {
             Action::Emit(output) => Some(output),
@@ -180,7 +184,8 @@ impl Session {
         }
     }
 
-    /// Discards the actions of a connection that has ended, but returns its confirmations.
+    /// Discards the pending actions of a connection that has ended, except for the confirmations.
+    /// Those are returned, so that the driver can still complete them.
     pub(crate) fn take_confirmations(&mut self) -> Vec<Action> {
         let mut actions = Vec::from(std::mem::take(&mut self.actions));
         actions.retain(|action| matches!(action, Action::Confirm { .. }));
@@ -236,7 +241,9 @@ impl Session {
                 self.dispatch(now, &identity, &rate_limiter, request);
             }
             Phase::Authenticating => match request {
-                // Not deferred, because the user counts as connected during authentication.
+                // Handle this request at once instead of deferring it until the token is verified.
+                // The user already counts as connected during authentication, so the background
+                // flag must apply from then on.
                 ClientRequest::SetBackground(is_background) => self.set_background(is_background),
                 request => self.deferred_requests.push((now, request)),
             },

@@ -66,7 +66,8 @@ pub(crate) struct DevicePosition {
 struct ConversationState {
     kind: Arc<ConversationKind>,
     is_channel: bool,
-    /// Whether a hint may be delivered without a read; see [`DeliveryTracker::distrust_hints`].
+    /// Whether a message or change may be sent straight from its hint, without reading it from the
+    /// shard; see [`DeliveryTracker::distrust_hints`].
     trusts_hints: bool,
     /// The first seq that was not sent on this connection.
     next: Seq,
@@ -74,7 +75,8 @@ struct ConversationState {
     last_seq: Seq,
     /// See [`DevicePosition::skip_own_until`].
     skip_own_until: Seq,
-    /// The last seq that a [head](heads) has skipped, or 0.
+    /// If a backlog was skipped and the client was sent a [head](heads) instead, the last seq that
+    /// was skipped. Otherwise 0.
     skipped_to: Seq,
     /// The conversation is in `read_queue`.
     queued: bool,
@@ -86,19 +88,21 @@ struct ConversationState {
     next_change: ChangeNumber,
     /// The highest change number known to exist.
     last_change: ChangeNumber,
-    /// Changes before this one were skipped as older than the connection. Reset to 0 by the first
-    /// change hint.
+    /// The changes before this number were skipped, because they were taken to be older than the
+    /// connection. The first change hint resets this to 0.
     skipped_before: ChangeNumber,
     /// The conversation is in `change_read_queue`.
     change_queued: bool,
-    /// The first seq and the first change that a new connection of this device would be sent.
+    /// The first seq and the first change that the device has not confirmed. A new connection of
+    /// this device would start delivery there.
     first_unconfirmed: (Seq, ChangeNumber),
     cursor: Watermarks,
     /// The watermarks last sent on this connection: how far all other members have received and read.
     watermarks: Watermarks,
     /// The exceptions to the read watermark in `watermarks`: messages that another member could not decrypt.
     unreadable_ranges: UnreadableRanges,
-    /// The watermarks were read from the fresh replica, not just taken from hints.
+    /// Whether the watermarks were read from the replica after its slot became fresh, rather than
+    /// only taken from hints.
     watermarks_read: bool,
 }
 
@@ -137,7 +141,7 @@ pub(crate) enum PendingRead {
 pub(crate) struct StoredPage {
     pub(crate) messages: Vec<Message>,
     pub(crate) patches: BTreeMap<Seq, MessagePatch>,
-    /// Read only for a JSON client.
+    /// The messages' delivery statuses. They are read only for a JSON client.
     pub(crate) statuses: Box<DeliveryStatuses>,
     /// The first seq that the user may see. Earlier messages may have expired.
     pub(crate) visible_from: Seq,
@@ -164,27 +168,34 @@ pub(crate) struct DeliveryBatch {
 /// The delivery state of all conversations of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryTracker {
-    /// Boxed, because the map allocates room for eleven values at once.
+    /// The states are boxed to save memory, because a `BTreeMap` allocates space for eleven values
+    /// at once, even if it holds fewer.
     conversations: BTreeMap<ConversationId, Box<ConversationState>>,
     channels_to_check: BTreeSet<ConversationId>,
-    /// The conversations that the user may have marked as unread. Only the hint that a mark is gone removes one,
-    /// because a position may be older than the mark.
+    /// The conversations that the user may have marked as unread.
+    ///
+    /// An entry is removed only by a hint that the mark was cleared, not by loading a position,
+    /// because the position may be older than the mark.
     pub(crate) marked_unread: BTreeSet<ConversationId>,
-    /// See [`Self::start_channel_after`]. An entry is removed with the conversation's next position.
+    /// For each channel, the seq after which its delivery starts; see
+    /// [`Self::start_channel_after`]. An entry is removed when the conversation's position is next
+    /// loaded.
     channel_starts: BTreeMap<ConversationId, Seq>,
-    /// Seqs of messages sent on this connection that `next` has not passed yet.
+    /// The seqs of the messages that the client sent on this connection and that `next` has not
+    /// passed yet. They are not delivered back to the client.
     own: BTreeMap<ConversationId, BTreeSet<Seq>>,
     /// Conversations with messages to read, in FIFO order.
     read_queue: VecDeque<ConversationId>,
     /// Conversations with changes to read, in FIFO order.
     change_read_queue: VecDeque<ConversationId>,
-    /// Conversations that are catching up, each with the seq at which it is done.
+    /// The conversations that are catching up, each with the seq that delivery must reach for its
+    /// catch-up to end.
     catch_up_targets: BTreeMap<ConversationId, Seq>,
     /// Conversations for which hints arrived before the positions were loaded.
     early_hints: BTreeSet<ConversationId>,
     /// The client did not ask for changes made before this connection opened.
     skips_old_changes: bool,
-    /// The first change hinted in each conversation before the positions were loaded.
+    /// For each conversation, the first change whose hint arrived before the positions were loaded.
     early_changes: BTreeMap<ConversationId, ChangeNumber>,
     /// The value of `next` in conversations that the user has left. Delivery continues from there
     /// if the user rejoins.
@@ -192,7 +203,8 @@ pub(crate) struct DeliveryTracker {
     /// The highest cursor reported to the client in each conversation that is not tracked. It keeps
     /// the cursor from going back if the conversation is later loaded from a lagging replica.
     untracked_cursors: BTreeMap<ConversationId, Watermarks>,
-    /// Boxed, because it is rare.
+    /// The slots that could not be read when the connection opened, if any. Boxed, because that is
+    /// rare.
     unreadable: Option<Box<UnreadableSlots>>,
     prefers_heads: bool,
     /// The [`heads`] that are yet to be sent.
@@ -201,9 +213,11 @@ pub(crate) struct DeliveryTracker {
     caught_up: bool,
 }
 
-/// Limit on the entries of `left`, and on those of `untracked_cursors`. A conversation whose entry
-/// was evicted is treated as on a new connection: messages may be sent again after a rejoin, and a
-/// lagging replica may supply an older cursor.
+/// Maximum number of entries in each of `left` and `untracked_cursors`.
+///
+/// If a conversation's entry is evicted, the conversation is treated as it would be on a new
+/// connection: messages may be sent again after a rejoin, and a lagging replica may supply an older
+/// cursor.
 const UNTRACKED_MAX: usize = 10_000;
 
 /// Returns the value of `id`, inserting the default if there is none. Evicts the entry with the
@@ -216,14 +230,20 @@ fn bounded_entry<V: Default>(map: &mut BTreeMap<ConversationId, V>, id: Conversa
 }
 
 impl DeliveryTracker {
-    /// Sets the positions of all conversations, given most recently active first. Returns the conversations that must be refreshed.
+    /// Sets the positions of all conversations. `positions` must list the most recently active
+    /// conversation first.
+    ///
+    /// Returns the conversations whose position must be refreshed individually.
     pub(crate) fn load_positions(
         &mut self,
         positions: Vec<(ConversationId, DevicePosition)>,
     ) -> Vec<ConversationId> {
         let is_reload = self.loaded;
         let listed: BTreeSet<ConversationId> = positions.iter().map(|(id, _)| *id).collect();
-        // The device may have confirmed a change in a shard that could not be read.
+        // Changes from before the connection are skipped only for a device that has never confirmed
+        // a change. Establishing that requires the positions of all its conversations. If a shard
+        // could not be read, the device might have confirmed a change in that shard, so nothing is
+        // skipped.
         let is_complete = !is_reload && self.unreadable.is_none();
         let skip_changes =
             is_complete && self.skips_old_changes && changes::never_confirmed_changes(&positions);
@@ -240,8 +260,9 @@ impl DeliveryTracker {
         }
         self.loaded = true;
         self.early_changes.clear();
-        // The user's conversation list is updated asynchronously, so absence from it does not prove
-        // that the user left.
+        // A tracked conversation that is missing from a reload is refreshed instead of being
+        // dropped. The user's conversation list is updated asynchronously, so absence from it does
+        // not prove that the user left.
         let unlisted =
             self.conversations.keys().filter(|id| is_reload && !listed.contains(id)).copied();
         unlisted.chain(std::mem::take(&mut self.early_hints)).collect()
@@ -272,8 +293,8 @@ impl DeliveryTracker {
                 is_channel: position.is_channel,
                 trusts_hints: true,
                 next: position.next.max(left),
-                // Messages already sent on this connection exist, even if this replica does not
-                // have them yet.
+                // This connection may have delivered messages before the user left the
+                // conversation. Those messages exist, even if this replica does not have them yet.
                 last_seq: position.last.max(Seq(left.0.saturating_sub(1))),
                 skip_own_until: position.skip_own_until,
                 skipped_to: Seq(0),
@@ -318,8 +339,8 @@ impl DeliveryTracker {
         self.channel_starts.remove(&id);
     }
 
-    /// Ends the catch-up of a conversation that cannot be read now, so that it does not hold back the
-    /// others. Its next position continues the delivery.
+    /// Ends the catch-up of a conversation that cannot be read now, so that it does not hold back
+    /// the others. Delivery continues when the conversation's position is next loaded.
     pub(crate) fn postpone(&mut self, id: ConversationId) {
         self.catch_up_targets.remove(&id);
     }
@@ -344,8 +365,8 @@ impl DeliveryTracker {
         HintAction::Nothing
     }
 
-    /// Handles the hint for a new message. `sent_here` means that this connection sent it and
-    /// awaits the outcome.
+    /// Handles the hint for a new message. `sent_here` means that the client sent the message on
+    /// this connection, and that its outcome has not arrived yet.
     pub(crate) fn offer_message(
         &mut self,
         id: ConversationId,
@@ -398,11 +419,11 @@ impl DeliveryTracker {
         self.poll_change_read()
     }
 
-    /// Handles a page of messages and returns those to send. `None` means that the user may no
+    /// Handles a page of messages and returns those to send. If `page` is `None`, the user may no
     /// longer read the conversation.
     ///
     /// The first message for which `must_wait` is true pauses the conversation until
-    /// [`DeliveryTracker::unpause`].
+    /// [`DeliveryTracker::unpause`] is called.
     pub(crate) fn accept_page(
         &mut self,
         id: ConversationId,
@@ -416,7 +437,8 @@ impl DeliveryTracker {
             return None;
         };
         let state = self.conversations.get_mut(&id)?;
-        // The user has rejoined, or posts have expired. Only a new head tells the client of the skip.
+        // Some posts must be skipped, because the user has rejoined or the posts have expired. The
+        // client learns of such a skip only from a new head, so request a check of the channel.
         if state.is_channel && visible_from.max(imported.next()) > state.next {
             self.request_channel_check(id);
             return None;
@@ -434,8 +456,8 @@ impl DeliveryTracker {
             if message.seq < state.next {
                 continue;
             }
-            // Only the start of a page may skip seqs: the user left and rejoined, or messages
-            // expired.
+            // Seqs may be missing only before the first message of a page. That happens if the user
+            // left and rejoined, or if messages have expired.
             assert!(message.seq == state.next || first, "visible history has no gaps");
             first = false;
             let skip = own.is_some_and(|own| own.contains(&message.seq)) || should_skip(&message);
@@ -473,8 +495,8 @@ impl DeliveryTracker {
         self.queue_read(id);
     }
 
-    /// Records that a message sent on this connection was committed at `seq`, so that it is not
-    /// echoed.
+    /// Records that a message that the client sent on this connection was committed at `seq`, so
+    /// that the message is not delivered back to the client.
     pub(crate) fn record_ack(&mut self, id: ConversationId, seq: Seq) {
         match self.conversations.get_mut(&id) {
             Some(state) if seq < state.next => return,
@@ -486,15 +508,15 @@ impl DeliveryTracker {
         self.advance(id);
     }
 
-    /// Whether delivery on this connection has reached exactly `seq`, and has skipped nothing that is
-    /// unconfirmed.
+    /// Whether delivery on this connection has reached exactly `seq`, without having skipped any
+    /// message that the device has not confirmed.
     pub(crate) fn is_contiguous(&self, id: ConversationId, seq: Seq) -> bool {
         let state = self.conversations.get(&id);
         state.is_some_and(|it| it.next == seq.next() && it.skipped_to <= it.cursor.delivered)
     }
 
-    /// Returns whether the hint for `seq` is still to come and would add nothing. If so, records it
-    /// as seen.
+    /// Returns whether the hint for `seq` has yet to arrive and would be redundant. If so, records
+    /// it as seen.
     pub(crate) fn try_skip_hint(&mut self, id: ConversationId, seq: Seq) -> bool {
         let Some(state) = self.conversations.get_mut(&id) else { return false };
         let redundant = state.last_seq < seq && seq < state.next;
@@ -504,7 +526,8 @@ impl DeliveryTracker {
         redundant
     }
 
-    /// Returns `true` once, when everything stored before the connection opened has been delivered.
+    /// Returns `true` exactly once, as soon as everything that was stored before the connection
+    /// opened has been delivered.
     pub(crate) fn take_caught_up(&mut self) -> bool {
         let is_done = self.catch_up_targets.is_empty() && self.channels_to_check.is_empty();
         let just_caught_up = self.loaded && !self.caught_up && is_done;
@@ -512,8 +535,11 @@ impl DeliveryTracker {
         just_caught_up
     }
 
-    /// Returns the cursor up to which a confirmation is answered without a write. It is zero in an
-    /// untracked conversation, because only the shard can say whether the user is a member there.
+    /// Returns the device's known cursor. A confirmation up to this cursor is answered without a
+    /// write.
+    ///
+    /// In an untracked conversation the cursor is zero, because only the shard can say whether the
+    /// user is a member there.
     pub(crate) fn cursor(&self, id: ConversationId) -> Watermarks {
         self.conversations.get(&id).map(|state| state.cursor).unwrap_or_default()
     }
@@ -528,7 +554,8 @@ impl DeliveryTracker {
             return state.cursor;
         }
         if marks == Watermarks::default() {
-            // Anyone can confirm seq 0 of any conversation, so that must not take up an entry.
+            // Do not create an entry for a zero cursor. Anyone can confirm seq 0 of any
+            // conversation, so a client could otherwise fill the map with such entries.
             return self.untracked_cursors.get(&id).copied().unwrap_or_default();
         }
         let cursor = bounded_entry(&mut self.untracked_cursors, id);
@@ -543,9 +570,8 @@ impl DeliveryTracker {
         }
     }
 
-    /// Returns the conversations in which a new connection of this device would be sent messages
-    /// or changes.
-    /// `None` until catch-up has finished.
+    /// Returns the conversations in which a new connection of this device would be sent messages or
+    /// changes. Returns `None` until catch-up has finished.
     pub(crate) fn unconfirmed(&self) -> Option<BTreeSet<ConversationId>> {
         let is_unconfirmed = |state: &ConversationState| {
             let (seq, change) = state.first_unconfirmed;
@@ -576,13 +602,14 @@ impl DeliveryTracker {
         self.conversations.get(&id).map(|state| state.watermarks).unwrap_or_default()
     }
 
-    /// Returns the exceptions to the read watermark that was last sent on this connection.
+    /// Returns the messages up to the last sent read watermark that another member could not
+    /// decrypt, and that therefore do not count as read.
     pub(crate) fn unreadable_ranges(&self, id: ConversationId) -> UnreadableRanges {
         self.conversations.get(&id).map(|state| state.unreadable_ranges.clone()).unwrap_or_default()
     }
 
-    /// Whether the watermarks were read from the replica, so that a stale hint cannot move the status
-    /// back.
+    /// Returns whether the watermarks have been read from the replica. Once they have, a stale hint
+    /// can no longer move the status backwards.
     pub(crate) fn has_watermarks(&self, id: ConversationId) -> bool {
         self.conversations.get(&id).is_some_and(|state| state.watermarks_read)
     }
@@ -593,8 +620,11 @@ impl DeliveryTracker {
         }
     }
 
-    /// Raises the watermarks. Returns their previous value if they changed. `unreadable` has the
-    /// exceptions to the new read watermark; those of a watermark that is no higher may be out of date.
+    /// Raises the watermarks. Returns their previous value if they changed.
+    ///
+    /// `unreadable` has the messages up to the new read watermark that another member could not
+    /// decrypt. It is stored only if the read watermark rises, because otherwise it may be out of
+    /// date.
     pub(crate) fn raise_watermarks(
         &mut self,
         id: ConversationId,
@@ -610,8 +640,9 @@ impl DeliveryTracker {
         (state.watermarks != before).then_some(before)
     }
 
-    /// Moves `next` past own messages, ends the conversation's catch-up if it has reached its
-    /// target, and queues a read of missing changes.
+    /// Moves `next` past the messages that the client sent on this connection. Then ends the
+    /// conversation's catch-up if it has reached its target, and queues a read of any missing
+    /// changes.
     fn advance(&mut self, id: ConversationId) {
         let Some(state) = self.conversations.get_mut(&id) else { return };
         if let Some(own) = self.own.get_mut(&id) {

@@ -1,4 +1,5 @@
-//! Schedules a connection's part in a node drain.
+//! Schedules when a connection's client is asked to move to another node, and when the connection
+//! is closed, while this node is draining.
 //!
 //! Each client is asked to move at a random time within the drain window, so that the other nodes
 //! are not hit by all of them at once. The connection is closed if it is still open after a grace

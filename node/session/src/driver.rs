@@ -63,7 +63,7 @@ use crate::send::ProposalError;
 
 /// Maximum number of hints taken from the mailbox at once.
 const HINTS_PER_ITERATION: usize = 256;
-/// The number of hints, and of frames, for which an idle connection keeps room.
+/// How many hints, and how many frames, an idle connection keeps buffer capacity for.
 const IDLE_CAPACITY: usize = 8;
 /// Buffered output is written once it reaches this size, so that a long catch-up does not
 /// accumulate in memory.
@@ -75,7 +75,8 @@ pub(crate) struct NodeSignals {
     pub(crate) drain: DrainWindow,
     pub(crate) moves: Arc<MoveRequests>,
     pub(crate) stop: CancellationToken,
-    /// Cancelled with `stop`, and when the connection's positions may have become invalid.
+    /// Cancelled together with `stop`. It is also cancelled when the connection's positions may
+    /// have become invalid.
     pub(crate) close: CancellationToken,
 }
 
@@ -84,15 +85,17 @@ enum Completion {
     Authenticated(Result<Box<SessionSetup>, Problem>),
     /// A token that was presented on the open connection has been verified.
     Reauthenticated(Result<TokenExpiry, Problem>),
-    /// With the slots to which a reload was limited, if it was.
+    /// A load of positions has finished. If it reloaded only some slots, the second field has those
+    /// slots.
     PositionsLoaded(Result<(LoadedPositions, NewestConfirmed), Problem>, Option<Vec<Range<u16>>>),
     /// A read barrier on this slot has succeeded.
     Fresh(u16),
-    /// The unavailable shard that ends before this slot can be read again.
+    /// A shard that was unavailable can be read again. The value is the exclusive end of its slot
+    /// range.
     Readable(u16),
     /// The approval of this proposal has succeeded or failed.
     Approved(Box<QueuedProposal>, Result<(), Problem>),
-    /// With the memory that was reserved for the page.
+    /// A history read has finished. Includes the memory that was reserved for the page.
     History(Ticket, Result<HistoryPage, Problem>, MemoryReservation),
     /// The user is within `limits.log_bytes` again.
     LogAvailable,
@@ -143,14 +146,15 @@ struct Driver {
     unavailable: Option<Box<UnavailableShards>>,
     /// Set while the status updates that a JSON client has missed are still to be read.
     missed_status: Option<Box<MissedStatus>>,
-    /// A read has waited for another node, so output and input come before the next action.
+    /// Set when a read had to wait for another node. The driver then writes its output and handles
+    /// input before it executes the next action.
     should_yield: bool,
     /// The client's resume token, held until the first position load starts.
     resume_from: Option<Box<ResumeToken>>,
     /// The last seq of each conversation when the connection opened, held until the positions are
     /// loaded.
     initial_heads: Option<setup::InitialHeads>,
-    /// How recent the first load of positions must be, until that starts.
+    /// How recent the state for the first load of positions must be. Held until that load starts.
     first_load: Option<Recency>,
     /// When the client was welcomed.
     opened_at: Timestamp,
@@ -158,29 +162,32 @@ struct Driver {
     wants_resume_tokens: bool,
     /// When the next resume token is due.
     next_resume_token_at: Option<Instant>,
-    /// The newest messages, whose current status is sent once the client has caught up.
+    /// The newest messages of each conversation. Their current status is sent to the client once it
+    /// has caught up.
     status_to_resend: Vec<(ConversationId, SeqRanges)>,
     /// The applied indexes up to which a JSON client has been sent every status update, on this or
     /// an earlier connection.
     status_sent_through: AppliedIndexes,
-    /// The applied indexes up to which all hints were taken. Becomes `status_sent_through` once
-    /// their output has been encoded.
+    /// The applied indexes up to which all hints have been taken from the mailbox. Once the output
+    /// of those hints has been encoded, this value is moved to `status_sent_through`.
     hints_taken_through: Option<AppliedIndexes>,
     identity: Option<Identity>,
     /// The admission permit; held here until the client has authenticated.
     permit: Option<ConnectionPermit>,
-    /// The header `Synod-Device`, until the client has presented its token.
+    /// The value of the `Synod-Device` header. It is kept until the client has presented its token.
     device_in_header: Option<String>,
-    /// The meter of the HTTP/2 connection that carries this one, until the client has authenticated.
+    /// The cost meter of the HTTP/2 connection over which this connection runs. It is kept until
+    /// the client has authenticated.
     http_meter: Option<Arc<dyn ConnectionMeter>>,
-    /// Makes the user pay for that connection from then on.
+    /// Once the client has authenticated, this lease makes the user pay for the HTTP/2 connection.
     http_lease: Option<cost::ConnectionLease>,
-    /// The address that pays if the client never authenticates.
+    /// The client's IP address. Its budget is charged if the client never authenticates.
     address: Option<IpAddr>,
     memory: ClientMemory,
-    /// No frame is read, because the user is above `limits.log_bytes`.
+    /// Whether reading of frames is paused because the user has exceeded `limits.log_bytes`.
     waits_for_log: bool,
-    /// The latest read receipt named unreadable messages, and may be unanswered.
+    /// Whether the client's latest read receipt listed messages that it could not decrypt, and may
+    /// still be waiting for its outcome.
     has_unreadable_in_flight: bool,
     mailbox: Option<Mailbox>,
     /// The mailbox has reported a suspension, which must be checked before the next action.
@@ -188,17 +195,18 @@ struct Driver {
     /// Set once the client watches any user's presence.
     presence_watch: Option<WatchHandle>,
     drain_timer: DrainTimer,
-    /// Held here until the client has authenticated, because it has no state to move to another
-    /// node before that.
+    /// The drain signal. It is held here, and not watched, until the client has authenticated,
+    /// because before that the client has no state to move to another node.
     drain: Option<DrainWindow>,
-    /// Likewise, and only for binary clients, which can ask for the addresses.
+    /// The other nodes' addresses, held like `drain` until the client has authenticated. Only set
+    /// for binary clients, which can ask for the addresses.
     node_addresses: Option<NodeAddresses>,
     outcomes: FuturesUnordered<PendingProposal>,
     /// Infrequent operations and signals that the connection waits for.
     background: FuturesUnordered<BoxFuture<'static, Completion>>,
     /// Proposals that wait for the approval of an earlier one.
     approval_queues: ApprovalQueues,
-    /// The size of those proposals and of the ones that they wait for.
+    /// The total size of the queued proposals and of the proposals whose approval they wait for.
     unapproved_bytes: usize,
     /// Keeps this connection's proposals in order across leader changes.
     proposal_order: CommandOrder,
@@ -211,8 +219,9 @@ struct Driver {
 
 /// Serves one connection until it closes.
 ///
-/// Every idle connection holds this future, which is as large as its largest await point. Rare
-/// paths are therefore boxed, and this is not an `async fn`, which would store its arguments twice.
+/// Every idle connection holds this future, and a future is as large as the state at its largest
+/// await point. To keep it small, rarely taken paths are boxed. For the same reason this is not an
+/// `async fn`, which would store its arguments twice.
 pub(crate) fn run(
     conn: FramedConnection,
     context: Arc<SessionContext>,
@@ -231,7 +240,8 @@ pub(crate) fn run(
         http_meter,
         ..
     } = conn;
-    // The driver waits for the stop signal itself, among its background futures.
+    // The reader need not watch the stop signal, because the driver already waits for it in one of
+    // its background futures.
     reader.ignore_stop();
     let credentials = bearer.map(|token| Credentials { token, device: None, resume });
     let mut driver = Driver::new(context, encoding, credentials, &signals);
@@ -259,10 +269,11 @@ async fn close(
     }
     let identity = driver.identity.take();
     let context = Arc::clone(&driver.context);
-    // The last-seen time of a silent client was recorded when it fell silent.
+    // Skip the presence update for a client that has stopped responding. Its last-seen time was
+    // already recorded when it fell silent.
     let identity = identity.filter(|_| !driver.mailbox.as_ref().is_some_and(Mailbox::is_silent));
-    // The reader and writer move into this future, so that the presence write does not keep the
-    // connection open.
+    // Move the reader and the writer into this future, so that they are dropped when it ends.
+    // Otherwise the connection would stay open until the presence update has been written.
     let close_connection = async move {
         let _reader = reader;
         match end {
@@ -274,7 +285,8 @@ async fn close(
             Disconnect::ByClient => writer.close(CloseReason::Normal).await,
         }
     };
-    // Concurrently, so that a client that does not answer the close does not keep the user online.
+    // Update the presence concurrently with closing the connection. Otherwise a client that does
+    // not answer the close would keep the user online.
     let go_offline = async {
         driver.finish_confirmations().await;
         drop(driver);
@@ -304,7 +316,7 @@ impl Driver {
         drain.mark_changed();
         let binary = encoding == Encoding::Binary;
         let mut node_addresses = signals.redirects.nodes.clone();
-        // The current addresses are sent in the welcome.
+        // The welcome frame includes the current addresses, so only later changes need to be sent.
         node_addresses.mark_unchanged();
         let redirects = signals.redirects.clone();
         let encryption_forbidden = context.pipeline.policies.forbids_encryption();
@@ -424,7 +436,8 @@ impl Driver {
         }
     }
 
-    /// Frees what the connection's last burst has allocated, because it may now be idle for hours.
+    /// Frees the buffer capacity that the connection's last burst of traffic has allocated, because
+    /// the connection may now be idle for hours.
     fn shrink_buffers(&mut self) {
         self.session.shrink_buffers();
         self.requests.shrink_to_fit();
@@ -443,7 +456,8 @@ impl Driver {
             set_silent(is_silent);
             let presence = context.presence.clone();
             let identity = identity.clone();
-            // A separate task, because the driver may be blocked in a write.
+            // Write the update in a separate task, because the driver may be blocked in a write to
+            // the client.
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
                 if is_silent {
                     presence.record_disconnected(&identity).await
@@ -510,7 +524,10 @@ impl Driver {
     }
 
     /// Handles the outcomes and hints that are already ready, so that their output goes into the
-    /// same write. While there is `more` to write, hints stay in the bounded mailbox.
+    /// same write.
+    ///
+    /// If `more` is set, earlier output is still waiting to be written. The hints are then left in
+    /// the mailbox, whose size is bounded.
     fn handle_ready(&mut self, more: bool) {
         while let Some(Some((ticket, result, latency))) = self.outcomes.next().now_or_never() {
             self.handle_outcome(ticket, result.map_err(ProposalError::Route), Some(latency));
@@ -591,8 +608,8 @@ impl Driver {
         }
     }
 
-    /// Executes actions until none are left, the output buffer is full or a read has waited. Returns
-    /// the close reason if the session closed.
+    /// Executes actions until none are left, the output buffer is full, or a read has had to wait
+    /// for another node. Returns the close reason if the session closed.
     async fn execute_actions(&mut self) -> Option<CloseReason> {
         while self.out.bytes < FLUSH_THRESHOLD_BYTES && !self.should_yield {
             cost::pace().await;
@@ -641,8 +658,9 @@ impl Driver {
                 }
                 Action::Authenticate(mut credentials) => {
                     credentials.device = credentials.device.or(self.device_in_header.take());
-                    // Binary clients count messages by seq, so they are sent their own messages
-                    // again.
+                    // Binary clients track messages by seq and expect no gaps, so they are also
+                    // sent the messages that the device itself sent earlier. Only JSON clients skip
+                    // those.
                     let skip_own = !self.binary;
                     let is_background = self.session.is_background();
                     let context = Arc::clone(&self.context);
@@ -686,8 +704,8 @@ impl Driver {
         }
     }
 
-    /// Sends `GoAway` with `destination` first. The other addresses follow, because a client keeps
-    /// the list for its next failover.
+    /// Asks the client to move, with a `GoAway` that lists `destination` first. The other nodes'
+    /// addresses follow, because the client keeps the list for its next failover.
     fn ask_to_move(&mut self, destination: &str, signals: &NodeSignals) {
         let mut addresses = signals.redirects.rotated();
         // The destination may have been drained since it was chosen.

@@ -1,14 +1,15 @@
-//! Monotonic reads of delivery status (sent, delivered, read) across reconnects.
+//! Ensures that the delivery status (sent, delivered, read) that a client sees never moves
+//! backwards, even across reconnects.
 //!
-//! A client that reconnects to a lagging node must not see a status move back. So a connection
-//! sends no status for a slot (a hash partition of conversations) until the slot is *fresh*: a
-//! linearizable read barrier on its shard has completed since the connection opened. Notifications
-//! of applied entries that were queued before the barrier may be stale, so a conversation's first
-//! status is always read from the shard.
+//! A client may reconnect to a node that lags. So a connection sends no status for a slot (a hash
+//! partition of conversations) until the slot is *fresh*: a linearizable read barrier on its shard
+//! has completed since the connection opened. Hints that were queued before the barrier may be
+//! stale, so a conversation's first status is always read from the shard.
 //!
-//! Messages are not withheld, because their sequence numbers order them and reveal gaps. The
-//! exception is JSON, where a message includes its status: there the user's own messages wait for
-//! the slot too, and so do later messages of the same conversation.
+//! Messages do not wait for the barrier, because their sequence numbers order them and reveal gaps.
+//! The exception is the JSON protocol, in which a message includes its status. There, the user's
+//! own messages also wait until the slot is fresh, and so do the later messages of the same
+//! conversation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,8 @@ use shard::read::history::SeqRanges;
 #[derive(Debug, Default)]
 pub(crate) struct Freshness {
     fresh: BTreeSet<u16>,
-    /// Conversations with something to send, by the slot that they wait for.
+    /// For each slot that is not fresh yet, the conversations that have something to send and are
+    /// waiting for it.
     waiting: BTreeMap<u16, BTreeSet<ConversationId>>,
     /// Conversations whose status is about to be read, with the messages whose status has changed
     /// in the meantime.

@@ -20,10 +20,12 @@
 //!
 //! 1. `handle_frames` in the driver decodes JSON or protobuf, and the core's `send_message` builds
 //!    a `chat` command.
-//! 2. The `SendPipeline` (`send`), which the REST API uses too, runs the checks that a shard
-//!    cannot: policies and the storage quota (`send/policy.rs`), the before-send hook and
-//!    attachment grants.
-//! 3. The router finds the shard, `chat` decides, and `complete_send` answers the client.
+//! 2. The `SendPipeline` (`send`), which the REST API uses too, does the work that a shard's state
+//!    machine cannot do. It checks the policies and the storage quota (`send/policy.rs`). It calls
+//!    the before-send hook, with which the application's backend approves messages. It also grants
+//!    the conversation access to the attached files.
+//! 3. The router passes the command to the conversation's shard, where the `chat` state machine
+//!    accepts or refuses the message. `complete_send` then answers the client.
 //!
 //! # Receiving
 //!
@@ -35,7 +37,8 @@
 //!
 //! * Within a conversation, older messages are delivered first, also during catch-up.
 //! * A change, such as an edit, is sent after all messages that preceded it.
-//! * A send that waits for a policy check or the hook holds back only later sends to its conversation.
+//! * While a message waits for a policy check or for the hook, the session holds back later
+//!   messages to the same conversation, but not messages to other conversations.
 //! * A session subscribes to events before it reads its position, so it misses none in between.
 
 mod admission;
@@ -114,7 +117,8 @@ pub struct Sessions {
     drain: DrainWindow,
     moves: Arc<MoveRequests>,
     stop: CancellationToken,
-    /// A child of `stop` that closes the connections that are open now.
+    /// A child token of `stop`. Cancelling it closes the connections that are open at that moment,
+    /// without stopping the node.
     close: Arc<parking_lot::Mutex<CancellationToken>>,
 }
 
@@ -137,9 +141,10 @@ impl Sessions {
         Self { context, wake_batcher, redirects, drain, moves: Arc::default(), stop, close }
     }
 
-    /// Sends `GoAway` on the oldest connection that has not been asked to move before, with the
-    /// client address `destination` (`host:port`) first. The connection stays open and is served
-    /// until the client closes it.
+    /// Asks one client to move to the node whose client address is `destination` (`host:port`).
+    ///
+    /// The oldest connection that has not been asked before is sent a `GoAway` that lists
+    /// `destination` first. The connection stays open and is served until the client closes it.
     pub fn ask_one_to_move(&self, destination: String) {
         self.moves.ask_one(destination);
     }
@@ -167,7 +172,8 @@ impl Sessions {
             stop: self.stop.clone(),
             close: self.close.lock().clone(),
         };
-        // One span for the connection, because one for each frame would add to every message's cost.
+        // Use one tracing span for the whole connection. A span for each frame would add to the
+        // cost of every message.
         let span = tracing::error_span!("chat", route = "/chat", transport = conn.kind.name());
         cost::metered(None, driver::run(conn, context, signals))
             .instrument(span)
@@ -175,8 +181,8 @@ impl Sessions {
     }
 }
 
-/// Decrements its gauge when dropped. A guard is needed because eviction drops a connection's
-/// future before it completes.
+/// Decrements the gauge of open connections when dropped. This needs a guard, because when a
+/// connection is evicted, its future is dropped before it completes.
 struct OpenConnection(metrics::Gauge);
 
 impl Drop for OpenConnection {

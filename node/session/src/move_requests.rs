@@ -1,8 +1,9 @@
-//! Asks single connections to move to another node, so that the nodes' connections even out.
+//! Asks individual connections to move to another node, in order to balance connections across the
+//! nodes.
 //!
 //! The connections wait in a queue, so a request wakes only one of them: the oldest that has not
-//! been asked yet. A client that has just arrived is thus the last to be sent on, and one that
-//! ignores the request is not asked again.
+//! been asked yet. A client that has just arrived is thus the last to be asked to move again, and a
+//! client that ignores the request is not asked a second time.
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -11,12 +12,14 @@ use tokio::sync::Notify;
 #[derive(Default)]
 pub(crate) struct MoveRequests {
     queue: Notify,
-    /// The client address that the latest request named.
+    /// The client address (`host:port`) of the node that the latest request asked a connection to
+    /// move to.
     destination: Mutex<String>,
 }
 
 impl MoveRequests {
-    /// Wakes the first connection in the queue or, if there is none, the next one to join it.
+    /// Asks one connection to move to `destination`. Wakes the first connection in the queue or, if
+    /// the queue is empty, the next one that joins it.
     pub(crate) fn ask_one(&self, destination: String) {
         *self.destination.lock() = destination;
         self.queue.notify_one();

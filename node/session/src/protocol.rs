@@ -32,8 +32,8 @@ pub(crate) struct Credentials {
     pub(crate) token: String,
     /// The client's name for its device; see [`chat::InstallationId`]. It has not been checked yet.
     pub(crate) device: Option<String>,
-    /// The resume token from an earlier connection. Empty if the client has none but wants to be
-    /// sent some.
+    /// The resume token from an earlier connection. An empty string means that the client has no
+    /// token yet but wants to receive resume tokens.
     pub(crate) resume: Option<String>,
 }
 
@@ -65,13 +65,14 @@ pub(crate) enum ClientRequest {
     ConfirmChanges { tag: u64, conversation: ConversationId, change: ChangeNumber },
     /// The user started or stopped typing.
     Typing { conversation: ConversationId, on: bool },
-    /// The same, in the direct conversation with `receiver`.
+    /// Like `Typing`, but for the direct conversation with `receiver`.
     TypingTo { receiver: UserId, on: bool },
     /// Replaces the set of users whose presence is watched.
     Watch(BTreeSet<UserId>),
     /// Moves the connection to the background, or back to the foreground.
     SetBackground(bool),
-    /// Asks for heads in place of a long backlog.
+    /// Asks the node to send only each conversation's latest seq (its head) instead of a long
+    /// backlog of messages.
     PreferHeads,
     /// Reads a page of history.
     ReadHistory { tag: u64, query: HistoryQuery },
@@ -86,7 +87,8 @@ pub(crate) enum ClientRequest {
 pub(crate) enum SessionOutput {
     /// The session is open.
     Welcome { connection_id: String, identity: Identity, resume: String, reset: bool },
-    /// A new resume token or, with `reset`, notice that the presented one could not be used.
+    /// A new resume token. If `reset` is set, this instead tells the client that the token that it
+    /// presented could not be used.
     Resume { token: String, reset: bool },
     /// The response to a message. There is exactly one for each.
     SendResult {
@@ -132,13 +134,16 @@ pub(crate) enum SessionOutput {
     Left(ConversationId),
     /// The user is a member of this group, which has no message or change yet.
     NewGroup(ConversationId),
-    /// Where the delivery of some channels starts.
+    /// The heads of some channels. Each tells the client where delivery starts in that channel.
     ChannelHeads(Vec<ChannelStart>),
-    /// The messages of these conversations up to these seqs are not sent.
+    /// The heads that replace long backlogs. In each of these conversations, the messages up to the
+    /// given seq are not sent.
     Heads(Vec<(ConversationId, Seq)>),
-    /// The user changed the flags of a list entry. `None` if such a change may have been missed.
+    /// The user changed the flags of an entry in their conversation list, such as pinned or muted.
+    /// `None` means that the connection may have missed such a change.
     ListChanged(Option<chat::EntryFlags>),
-    /// The user deleted a conversation's history for themselves, or their mark that it is unread changed.
+    /// The user deleted a conversation's history for themselves, or the conversation's "marked as
+    /// unread" flag changed for them.
     EntryChanged(ConversationId, chat::PrivateChange),
     /// All messages stored before the connection opened have been sent.
     CaughtUp,
@@ -164,7 +169,7 @@ pub(crate) enum SessionOutput {
     NodesChanged,
 }
 
-/// The head of a channel, after which a connection is sent its messages and changes.
+/// The head of a channel. The connection is sent the messages and changes that come after it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ChannelStart {
     pub(crate) conversation: ConversationId,
@@ -184,8 +189,11 @@ pub(crate) struct SendAck {
     pub(crate) duplicate: bool,
     /// Delivery on this connection has reached exactly this message, with no gap before it.
     pub(crate) contiguous: bool,
-    /// The status that this connection has already sent or knows, so that the status never moves
-    /// back.
+    /// Whether the connection already knows, or has told the client, that the message was
+    /// delivered.
+    ///
+    /// The acknowledgement reports at least this status, and likewise for `read`, so that the
+    /// status never moves backwards.
     pub(crate) delivered: bool,
     pub(crate) read: bool,
 }
@@ -203,7 +211,7 @@ pub(crate) struct ChangeAck {
 pub(crate) struct PendingChange {
     pub(crate) tag: u64,
     pub(crate) conversation: ConversationId,
-    /// `None` for a change confirmation.
+    /// The id of a message operation, or `None` if this is a change confirmation.
     pub(crate) change_id: Option<MessageId>,
 }
 
@@ -233,9 +241,11 @@ pub(crate) struct StatusUpdate {
     pub(crate) watermarks: Watermarks,
     /// The messages up to the read watermark that another member could not decrypt.
     pub(crate) unreadable: UnreadableRanges,
-    /// Whether `watermarks` advanced. If not, only a single member of a small group did.
+    /// Whether `watermarks` advanced. If not, the update only reports the progress of a single
+    /// member of a small group.
     pub(crate) watermarks_moved: bool,
-    /// Whether the connection has followed every change of `watermarks` since it read them.
+    /// Whether the connection has read the watermarks from the replica, and has seen every change
+    /// to them since.
     pub(crate) is_current: bool,
     /// The messages whose status may have changed. Empty if the connection is only learning the
     /// initial watermarks.
@@ -247,13 +257,15 @@ pub(crate) struct StatusUpdate {
 pub(crate) enum Action {
     /// Authenticate the token, then call `handle_authenticated`.
     Authenticate(Credentials),
-    /// Verify a further token, which must name `identity`, then call `handle_token`.
+    /// Verify a new token that the client has presented on the open connection, then call
+    /// `handle_token`. The token must belong to `identity`.
     Reauthenticate { identity: Identity, installation: Option<chat::InstallationId>, token: String },
     /// Load the device's position in all conversations, then call `handle_positions`.
     LoadPositions,
     /// Submit the proposal, then call `handle_outcome`. Proposals must be submitted in this order.
     Propose { ticket: Ticket, proposal: Proposal },
-    /// Like `Propose`, for a receipt. `is_known` if the connection knows that its message exists.
+    /// Like `Propose`, for a receipt. `is_known` is true if the connection knows that the confirmed
+    /// message exists.
     Confirm { ticket: Ticket, proposal: Proposal, is_known: bool },
     /// Read the messages after `after` from the shard, then call `handle_page`.
     ReadMessages { conversation: ConversationId, after: Seq },

@@ -1,8 +1,8 @@
-//! The queries with which an open session reads one conversation. Those for many conversations at
-//! once are in [`batch`], [`list`] and [`positions`].
+//! The queries with which an open session reads one conversation. The queries that read many
+//! conversations at once are in [`batch`], [`list`] and [`positions`].
 //!
-//! Membership is checked by each read: a removed user gets nothing, and a rejoined one gets nothing
-//! from the time in between.
+//! Each read checks the user's membership. A removed user gets nothing, and a user who has rejoined
+//! gets nothing from the time when they were not a member.
 
 pub(crate) mod batch;
 pub(crate) mod list;
@@ -77,7 +77,8 @@ impl Query for ReadMessages {
             MessageScan::read_page(shard, self.id, range, head.has_patches(), PAGE_BYTES_MAX)?;
         let first = messages.first().map_or(head.last_seq.next(), |first| first.seq);
         if first.0 - 1 > after.0 {
-            // Messages have expired since the head was read.
+            // The page starts later than requested, because messages have expired since the head
+            // was read. Advance `visible_from` accordingly.
             visible_from = visible_from.max(shard.expired_up_to(self.id)?.next().min(first));
         }
         let statuses = if self.with_status {
@@ -137,8 +138,8 @@ impl Query for ReadWatermarks {
     }
 }
 
-/// Reads at most `limit` of the newest messages after `after` and up to `up_to`, to report the
-/// status of those that `user` sent.
+/// Reads at most `limit` of the newest messages with a seq above `after` and up to `up_to`. The
+/// caller uses them to report the status of the messages that `user` sent.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadOwnMessages {
     pub(crate) id: ConversationId,
@@ -155,9 +156,10 @@ pub(crate) struct OwnMessages {
     pub(crate) messages: Vec<Message>,
     /// The number of messages read, from any sender.
     pub(crate) read_count: usize,
-    /// The oldest seq that was read, unless the range has no earlier message.
+    /// The seq of the oldest message that was read, if the read stopped before the start of the
+    /// range. `None` if the range has no earlier message.
     pub(crate) stopped_at: Option<Seq>,
-    /// The conversation's view for the user, if there are `messages`.
+    /// The conversation as the user sees it. It is set only if `messages` is not empty.
     pub(crate) view: Option<ConversationView>,
 }
 
@@ -195,7 +197,8 @@ pub(crate) async fn read_sender_view(
     id: ConversationId,
     user: &UserId,
 ) -> Result<Option<ConversationView>, Problem> {
-    // A stale list could lack the device that sent. Without a list, every device's row is read.
+    // Read the user's devices linearizably, because a stale list could lack the device that sent a
+    // message. If the list cannot be read, the query reads every device's row instead.
     let devices =
         shards.query_with(Recency::Linearizable, ReadDeviceIds { user: user.clone() }).await;
     let devices = devices.ok().flatten();

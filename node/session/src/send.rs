@@ -2,19 +2,23 @@
 //!
 //! A [`Proposal`] passes three stages of the [`SendPipeline`]:
 //!
-//! 1. `check` runs the checks that are quick. A session awaits it in frame order.
-//! 2. `approve` runs those that wait for another server: the application's before-send hook,
-//!    a block in a managed group, and granting the conversation access to the attachments. A session keeps working meanwhile, and
-//!    holds back only that conversation's later proposals. Most proposals skip this stage.
-//! 3. `submit` hands it to the router.
+//! 1. `check` runs the quick checks. A session awaits this stage for each proposal, in the order of
+//!    the frames.
+//! 2. `approve` runs the steps that must wait for another server: calling the application's
+//!    before-send hook, checking for a block in a managed group, and granting the conversation
+//!    access to the attachments. A session keeps working meanwhile, and holds back only that
+//!    conversation's later proposals. Most proposals skip this stage.
+//! 3. `submit` hands the proposal to the router.
 //!
-//! Changes to groups and profiles come only by REST, and pass the same checks in one step:
-//! `check_management` or `check_profile`.
+//! Changes to groups and profiles arrive only through the REST API. They pass the same checks in
+//! one step: `check_management` or `check_profile`.
 //!
-//! The rules that depend on the conversation's state are applied by `chat` when the command commits.
+//! The rules that depend on the conversation's state are applied by `chat` when the command
+//! commits.
 //!
-//! For a connection, `check` reads nothing from other nodes in a known conversation: the sender's
-//! settings and usage are in [`Profiles`], and [`ConversationLists`] remembers direct conversations.
+//! When a connection sends to a conversation that this node already knows, `check` reads nothing
+//! from other nodes. The sender's settings and usage are cached in [`Profiles`], and
+//! [`ConversationLists`] remembers which direct conversations exist.
 
 mod hook;
 mod managed_blocks;
@@ -67,15 +71,16 @@ pub struct SendPipeline {
     pub hook: HookClient,
     /// Enforces the cluster's policies and the storage quota.
     pub policies: Policies,
-    /// Spares most messages the search for a block.
+    /// Caches which conversations are not managed groups. Only messages to a managed group need an
+    /// extra read to check for a block, so most messages can skip it.
     pub unmanaged: UnmanagedConversations,
     /// The source of randomness.
     pub entropy: Arc<dyn Entropy>,
 }
 
 impl SendPipeline {
-    /// Runs both stages that precede submission, for a single proposal that did not come over a
-    /// connection.
+    /// Runs `check` and `approve`, the two stages before submission, for a single proposal that did
+    /// not come over a connection.
     ///
     /// # Errors
     /// As for `Self::check` and `Self::approve`.
@@ -87,9 +92,12 @@ impl SendPipeline {
         Ok(())
     }
 
-    /// Runs the quick checks of a connection's proposal, and completes the command with what its
-    /// shard cannot know. Only a refusal, the first message in a direct conversation through this
-    /// node, a reply in a thread, or a miss in the profile cache may wait for other nodes.
+    /// Runs the quick checks on a connection's proposal, and adds to the command the information
+    /// that its shard cannot look up.
+    ///
+    /// This waits for other nodes only in four cases: a refusal, the first message in a direct
+    /// conversation that is sent through this node, a reply in a thread, and a miss in the profile
+    /// cache.
     ///
     /// # Errors
     /// The problem to answer with. Nothing was proposed.
@@ -103,13 +111,16 @@ impl SendPipeline {
         over_connection: bool,
     ) -> Result<(), Problem> {
         let id = proposal.conversation;
-        // The router would refuse it too, but only after hook calls and grants.
+        // The router would also refuse an oversized command, but only after the hook has been
+        // called and the assets have been granted. Refuse it before that work is done.
         proposal.command.check_size()?;
         if let Some(feature) = feature_of_level_3(&proposal.command) {
             self.require_level(FeatureLevel::THIRD, feature)?;
         }
         if let Err(problem) = check_text(&proposal.command) {
-            // Version 0.1 may have stored an earlier attempt.
+            // The text is invalid, but version 0.1 may have accepted and stored an earlier attempt
+            // of this message. In that case, the retry must be answered as a duplicate rather than
+            // refused.
             Box::pin(self.refuse_unless_duplicate(proposal, problem)).await?;
         }
         if let Command::Confirm { user, read: true, hidden, .. } = &mut proposal.command {
@@ -143,7 +154,7 @@ impl SendPipeline {
         Ok(())
     }
 
-    /// Refuses `what` until every node runs a version that has it.
+    /// Refuses the feature that `what` names until every node runs a version that supports it.
     ///
     /// # Errors
     /// `not_allowed`, if the cluster's feature level is below `level`.
@@ -157,7 +168,8 @@ impl SendPipeline {
         Err(Problem::new(ProblemCode::NotAllowed, detail))
     }
 
-    /// Returns the first message of the thread that `thread` is in, because threads do not nest.
+    /// Returns the first message of the thread that contains the message `thread`. Threads do not
+    /// nest, so a reply to a message inside a thread belongs to that same thread.
     async fn thread_root(
         &self,
         id: ConversationId,
@@ -173,7 +185,8 @@ impl SendPipeline {
         if let Some(root) = self.shards.query(query()).await? {
             return Ok(root);
         }
-        // If the message still does not exist, the shard refuses the send.
+        // Try again with a linearizable read. If the referenced message still does not exist, the
+        // shard refuses the send.
         Ok(self.shards.query_with(Recency::Linearizable, query()).await?.unwrap_or(thread))
     }
 
@@ -203,7 +216,9 @@ impl SendPipeline {
             let head = head.insert(self.authorize(id, user, required).await?);
             self.check_not_blocked_in_group(id, head, user).await?;
         }
-        // A third member would end the block's effect in this group.
+        // A block applies to a managed group only while the group has two members. A blocked user
+        // must not be able to escape the block by inviting a third member, so refuse an invitation
+        // if its inviter is blocked.
         if let Command::AcceptInvitation { inviter, .. } = command
             && self.may_be_managed(id)
         {
@@ -245,8 +260,8 @@ impl SendPipeline {
             || (hook::author(proposal).is_some() && (self.hook.is_set() || may_be_blocked()))
     }
 
-    /// Authorises the author, asks the before-send hook, then grants the conversation access to the
-    /// attachments.
+    /// Checks that the author may send the proposal, asks the before-send hook, and then grants the
+    /// conversation access to the attachments.
     ///
     /// # Errors
     /// The problem to answer with. The proposal must not be submitted.
@@ -254,7 +269,8 @@ impl SendPipeline {
         let problem = match self.authorize_and_ask_hook(proposal).await {
             Err(problem) => problem,
             Ok(()) => match self.grant_assets(proposal).await {
-                // The assets may be gone only because the stored message has since been deleted.
+                // This may be a retry of a stored message that has since been deleted, together
+                // with its assets. So check for a duplicate before refusing.
                 Err(problem) if problem.code == ProblemCode::AssetNotAccessible => problem,
                 granted => return granted,
             },
@@ -270,7 +286,9 @@ impl SendPipeline {
         let Some((author, permission)) = hook::author(proposal) else { return Ok(()) };
         let head;
         let to = match &proposal.command {
-            // A sender is a member of the direct conversation that its receiver implies.
+            // A message that names a receiver needs no membership check. It goes to the direct
+            // conversation between the sender and that receiver, of which the sender is always a
+            // member.
             Command::Send(SendMessage { receiver: Some(receiver), .. }) => {
                 Destination::Receiver(receiver.as_str())
             }
@@ -288,8 +306,12 @@ impl SendPipeline {
         self.hook.call(author, &hook::describe(proposal, author, to, &files)).await
     }
 
-    /// The grant may commit in another Raft group, so it yields a fencing token that the message
-    /// carries. The conversation refuses the message if the grant may have been revoked since.
+    /// Grants the conversation access to the message's assets.
+    ///
+    /// The grant may commit in a different Raft group than the message, so it could be revoked
+    /// before the message commits. The grant therefore returns a fencing token, which is added to
+    /// the message. The conversation uses the token to refuse the message if the grant may have
+    /// been revoked since.
     async fn grant_assets(&self, proposal: &mut Proposal) -> Result<(), Problem> {
         let assets = required_assets(proposal)
             .ok_or_else(|| Problem::from_code(ProblemCode::AssetNotAccessible))?;
@@ -305,9 +327,11 @@ impl SendPipeline {
         Ok(())
     }
 
-    /// Fails with `problem`, unless the device has already used this message or change id. Then the
-    /// shard stores nothing new and answers with a duplicate or a conflict, whereas a refusal would
-    /// wrongly promise that nothing was written.
+    /// Fails with `problem`, unless the device has already used this message or change id.
+    ///
+    /// If it has, the proposal is a retry and is allowed to continue. The shard then stores nothing
+    /// new, and answers with a duplicate or a conflict. A refusal would wrongly tell the client
+    /// that its message was never stored.
     async fn refuse_unless_duplicate(
         &self,
         proposal: &Proposal,
@@ -327,8 +351,11 @@ impl SendPipeline {
         self.shards.query_with(recency, query).await
     }
 
-    /// Checks that `user` is a member with the `required` permissions, and returns the conversation's head. Call it before any
-    /// check whose result depends on the conversation. Only a refusal is linearizable.
+    /// Checks that `user` is a member with the `required` permissions, and returns the
+    /// conversation's head.
+    ///
+    /// Call this before any check whose result depends on the conversation. A success may be based
+    /// on a stale read. A refusal is always confirmed by a linearizable read first.
     ///
     /// # Errors
     /// `not_a_member`, `not_allowed`, `posting_not_allowed` or `no_such_conversation`, as the shard
@@ -355,8 +382,8 @@ impl SendPipeline {
         self.shards.query_with(Recency::Linearizable, query()).await
     }
 
-    /// Submits a prepared proposal. It is enqueued, after the earlier ones of `order`, before this
-    /// returns.
+    /// Submits a prepared proposal. By the time this function returns, the proposal is queued
+    /// behind the earlier ones that were submitted with the same `order`.
     pub fn submit(&self, order: &CommandOrder, mut proposal: Proposal) -> OutcomeFuture {
         if let Command::Send(message) = &mut proposal.command {
             self.entropy.fill(&mut message.body.salt.0);
@@ -384,7 +411,8 @@ impl SendPipeline {
     }
 }
 
-/// Names what `command` uses that a replica of version 0.2 could not apply, if anything.
+/// Returns the name of a feature in `command` that a replica of version 0.2 could not apply, if
+/// there is one.
 fn feature_of_level_3(command: &Command) -> Option<&'static str> {
     match command {
         Command::Send(message) if message.body.mention_all => Some("mentionAll"),
@@ -412,10 +440,11 @@ fn check_link_preview(preview: &chat::LinkPreview) -> Result<(), Problem> {
         .try_for_each(|text| check_graphemes("linkPreview", text))
 }
 
-/// Refuses text that would be slow to display. A reaction is too short for that.
+/// Refuses text that would be slow to display. Reactions are too short to need this check.
 ///
-/// Also refuses a reserved key in custom data. Binary frames share their decoder with stored messages,
-/// which may have one.
+/// Also refuses custom data with a reserved key. The decoder cannot do that, because the same
+/// decoder reads both binary frames and stored messages, and a stored message may contain such a
+/// key.
 fn check_text(command: &Command) -> Result<(), Problem> {
     match command {
         Command::Send(SendMessage { body, .. }) => {
@@ -440,15 +469,17 @@ fn required_assets(proposal: &Proposal) -> Option<BTreeSet<AssetId>> {
     }
 }
 
-/// Returns whether a first message counts against the rate at which others may add to the list of
-/// `receiver`. The application's backend is not limited.
+/// Returns whether the first message of a direct conversation is unsolicited.
+///
+/// Unsolicited messages count against the limit on how fast other users may add conversations to
+/// the list of `receiver`. Messages from the application's backend are exempt.
 fn is_unsolicited(message: &SendMessage, receiver: &UserId) -> bool {
     let sender = Identity { user: message.sender.clone(), device: message.device };
     sender.user != *receiver && !sender.is_backend()
 }
 
-/// Awaits the outcome of a message that may start a direct conversation. If it does, adds the
-/// conversation to both users' lists before returning.
+/// Awaits the outcome of a message that may start a direct conversation. If it is the
+/// conversation's first message, adds the conversation to both users' lists before returning.
 async fn await_and_add_to_lists(
     lists: Arc<ConversationLists>,
     sender: UserId,
@@ -462,13 +493,16 @@ async fn await_and_add_to_lists(
     if let Ok(Outcome::Accepted(commit) | Outcome::Duplicate(commit)) = &result
         && commit.seq == Seq(1)
     {
-        // A retry succeeds even if a moderator has deleted the conversation since.
+        // If this is a retry and a moderator has since deleted the conversation, report success
+        // without adding the conversation to the lists again.
         if matches!(result, Ok(Outcome::Duplicate(_))) && lists.is_deleted(id).await {
             return result;
         }
         lists.remember_direct(id);
-        // Otherwise retries of one message could use up the receiver's limit. With an adder, only the
-        // command that creates the entry counts.
+        // Count only a newly accepted message against the receiver's limit on new conversations, so
+        // that retries of one message cannot use up the limit. If there is an `adder`, retries need
+        // no special handling, because then only the command that creates the list entry is
+        // counted.
         let counts = adder.is_some() || matches!(result, Ok(Outcome::Accepted(_)));
         lists.add_direct_to_lists(sender, receiver, is_unsolicited && counts, adder).await;
     }

@@ -1,7 +1,8 @@
-//! The messages that a connection has proposed and whose outcome is pending.
+//! Tracks the messages that a connection has proposed and whose outcome is still pending.
 //!
-//! The notification that a message was applied may arrive before the outcome of its proposal. This
-//! set identifies such a message as the connection's own, so that it is not echoed to its sender.
+//! A connection may be notified that a message was applied before it gets the outcome of its own
+//! proposal. It uses this set to recognise such a message as its own, and does not echo it back to
+//! the sender.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -42,9 +42,11 @@ const SUSPENSION_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of most recent conversations whose status is sent when a connection opens.
 pub(crate) const RECENT_CONVERSATIONS_MAX: usize = 64;
 
-/// Authenticates `token` and evaluates the resume token. The mailbox is registered and subscribed
-/// before the reads that the session relies on, so that no event in between is missed, such as
-/// the end of the session.
+/// Authenticates `token` and evaluates the resume token.
+///
+/// The session's mailbox is registered and subscribed to events before the reads that the session
+/// relies on. The session therefore cannot miss an event that happens after those reads, such as a
+/// sign-out.
 ///
 /// With `skip_own`, also reads the [`InitialHeads`].
 ///
@@ -67,20 +69,22 @@ pub(crate) async fn authenticate(
     let lifetime = claimed.lifetime(context.clock.now());
     let expiry = lifetime.map(|left| TokenExpiry::new(&token, installation, Instant::now() + left));
     let identity = claimed.identity().clone();
-    // The user pays for the reads below, so a revoked token must not get that far.
+    // The reads below are charged to the user's budget. Check the session first, so that a revoked
+    // token cannot spend that budget.
     context.authenticator.ensure_request_session(&claimed).await?;
     cost::set_budget(context.limits.budgets.of(&Payer::User(identity.user.clone())));
     permit.iter().try_for_each(|permit| permit.authenticate(identity.user.as_str()))?;
     let mailbox = context.session_registry.register(&identity);
     mailbox.set_background(is_background);
     context.remote_events.subscribe(identity.user.slot()).await;
-    // A sign-out or a suspension that was posted so far may have been undone since. It is safe to
-    // forget it, because `ensure_session` below reads the current state.
+    // The mailbox may already hold a sign-out or a suspension that has since been undone. It is
+    // safe to discard that notice, because `ensure_session` below reads the current state.
     mailbox.clear_session_end();
-    // Whatever is acknowledged from here on reaches the mailbox.
+    // The reads only need to include the writes that were acknowledged up to now. The mailbox is
+    // notified of any write that is acknowledged later.
     let recency = Recency::Linearizable.pinned();
-    // These may wait for other nodes, so they come first: the session check must be the last step
-    // before the connection opens.
+    // The next two reads may wait for other nodes. They run before the session check, because that
+    // check must be the last step before the connection opens.
     let heads =
         if skip_own { Some(read_initial_heads(&context, &identity, recency).await?) } else { None };
     let (initial_heads, unreadable_slots) = heads.unzip();
@@ -92,7 +96,8 @@ pub(crate) async fn authenticate(
     let rate_limiter = context.limits.send_bucket(&identity.user);
     let reset = presented.is_some() && resume_from.is_none();
     let next_token = match (&resume_from, presented) {
-        // The presented token stays valid until a newer one is issued.
+        // The client's resume token stays valid until the node issues a newer one, so send the same
+        // token back.
         (Some(_), Some(presented)) => presented.to_owned(),
         _ => {
             let empty = ResumeToken {
@@ -119,7 +124,8 @@ pub(crate) async fn authenticate(
     })
 }
 
-/// Returns the `presented` token if it is valid and the user's shard knows what has changed since.
+/// Decodes the resume token that the client `presented`. Returns it only if it is valid and the
+/// user's shard still knows what has changed since it was issued.
 async fn usable_resume_token(
     context: &SessionContext,
     identity: &Identity,
@@ -131,7 +137,8 @@ async fn usable_resume_token(
     Ok(is_tracked.await?.then_some(token))
 }
 
-/// Verifies a fresh token of an issuer that was presented on an open connection of `identity`.
+/// Verifies a new access token from a token issuer, which the client has presented on an open
+/// connection of `identity`.
 ///
 /// # Errors
 /// If the token is invalid, or names another user or device.
@@ -158,12 +165,13 @@ pub(crate) async fn reauthenticate(
 
 /// The last seq of each conversation just before the client was welcomed.
 ///
-/// The device's own messages up to there were sent on earlier connections and are skipped. Later
-/// ones may come from a concurrent connection and are delivered. The delivery of a channel starts
-/// there.
+/// The device's own messages up to that seq were sent on earlier connections, so they are not
+/// delivered back to it. Its later messages may come from a concurrent connection, so they are
+/// delivered. In a channel, delivery starts from that seq.
 pub(crate) type InitialHeads = BTreeMap<ConversationId, Seq>;
 
-/// Also returns the slots of the conversations that could not be read.
+/// Reads the last seq of each conversation. Also returns the slots of the conversations that could
+/// not be read.
 async fn read_initial_heads(
     context: &SessionContext,
     identity: &Identity,
@@ -171,7 +179,8 @@ async fn read_initial_heads(
 ) -> Result<(InitialHeads, BTreeSet<u16>), Problem> {
     let list = read_list(context, identity, recency, None, BTreeSet::new()).await?;
     let all = list.conversations.into_keys().map(|id| (id, ())).collect();
-    // Not monotonic: a just acknowledged message that the read lacks would later be delivered as new.
+    // A monotonic read is not enough here. It could miss a message of this device that was just
+    // acknowledged, and that message would later be delivered as new.
     let read = read_conversations(context, recency, &ReadLastSeqs {}, all).await?;
     let heads = read.outputs.into_iter().filter_map(|(id, last)| Some((id, last?))).collect();
     Ok((heads, list.unavailable.into_iter().flatten().chain(read.unavailable).collect()))
@@ -181,7 +190,7 @@ async fn read_initial_heads(
 pub(crate) struct SessionSetup {
     pub(crate) client: AuthenticatedClient,
     pub(crate) mailbox: Mailbox,
-    /// How recent the first [`load_positions`] must be.
+    /// How up to date the reads of the first call to [`load_positions`] must be.
     pub(crate) recency: Recency,
     /// The client's resume token, if it is usable.
     pub(crate) resume_from: Option<ResumeToken>,
@@ -191,18 +200,21 @@ pub(crate) struct SessionSetup {
     pub(crate) unreadable_slots: BTreeSet<u16>,
     /// The client asked for resume tokens.
     pub(crate) wants_resume_tokens: bool,
-    /// When the token stops keeping the connection open, if it is an issuer's.
+    /// When the access token expires and no longer keeps the connection open. Only set for a token
+    /// from a token issuer.
     pub(crate) expiry: Option<TokenExpiry>,
 }
 
 /// Which conversations were loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LoadMode {
-    /// All that the list names.
+    /// All conversations that the user's list names.
     Full,
-    /// Only those that are unconfirmed in the resume token or have changed since.
+    /// Only the conversations that the resume token lists as unconfirmed, or that have changed
+    /// since it was issued.
     Resumed,
-    /// Those, and all conversations in the shards that no longer know what changed.
+    /// The same as `Resumed`, plus all conversations in those shards that no longer have a record
+    /// of what changed since the token was issued.
     PartlyResumed,
     /// All conversations, because the user's shard no longer knows what changed since the token.
     Reset,
@@ -214,7 +226,7 @@ pub(crate) struct LoadedPositions {
     pub(crate) fresh: BTreeSet<u16>,
     /// The slots of the conversations that could not be read.
     pub(crate) unavailable: BTreeSet<u16>,
-    /// The positions in all but the channels.
+    /// The device's position in each loaded conversation that is not a channel.
     pub(crate) positions: Vec<(ConversationId, DevicePosition)>,
     /// The channels that were found. The session must subscribe to them and read them again.
     pub(crate) channels: Vec<ConversationId>,
@@ -227,9 +239,11 @@ pub(crate) struct LoadedPositions {
     pub(crate) confirms_changes: bool,
 }
 
-/// Loads the device's positions: in the conversations that changed since `resume_from` or that it
-/// lists as unconfirmed if possible, otherwise in all that the list names. The device's own messages up to
-/// `initial_heads` are skipped.
+/// Loads the device's positions in its conversations.
+///
+/// If possible, loads only the conversations that changed since `resume_from` or that the token
+/// lists as unconfirmed. Otherwise loads all that the user's list names. The device's own messages
+/// up to `initial_heads` are skipped.
 ///
 /// The reads are at `recency` where possible, so that everything acknowledged before the client
 /// connected is included. A conversation that joins the list later is announced by a hint.
@@ -246,7 +260,9 @@ pub(crate) async fn load_positions(
     let with_channels = resume_from.as_ref().is_some_and(|token| token.has_channels);
     let (since, unacked) = resume_from.map(|it| (Arc::new(it.indexes), it.unacked)).unzip();
     let unacked = unacked.flatten().unwrap_or_default();
-    // Other nodes can find the session once it has caught up. Waiting beside the read adds no round trip.
+    // Register the session before it catches up, so that other nodes can find it from then on. The
+    // registration runs concurrently with the read of the conversation list, so it adds no round
+    // trip.
     let registered = context.other_nodes.register(&identity.user);
     let list = wait_for_list(&context, &identity, recency, since.clone(), unacked);
     let list = join(list, registered).await.0?;
@@ -263,11 +279,13 @@ pub(crate) async fn load_positions(
     Ok(loaded)
 }
 
-/// What to load again after the events of some slots were missed.
+/// Describes which conversations a connection must load again after it has missed the events of
+/// some slots.
 pub(crate) struct ReloadScope {
     pub(crate) slots: Vec<Range<u16>>,
-    /// Set if the user's slot is among them, to the conversations that the connection has a position
-    /// in. Any other one may have joined the user's list unnoticed.
+    /// The conversations that the connection has a position in. Only set if the user's own slot is
+    /// among the missed slots, because other conversations may then have joined the user's list
+    /// unnoticed.
     pub(crate) tracked: Option<BTreeSet<ConversationId>>,
 }
 
@@ -388,8 +406,9 @@ pub(crate) async fn end_reason(
     }
 }
 
-/// Like [`end_reason`], after this node has learned of a suspension of the user. The suspension
-/// counts unless a linearizable read shows in time that it has been lifted.
+/// Like [`end_reason`], for use after this node has learned that the user was suspended. The user
+/// is treated as suspended unless a linearizable read shows, before a timeout, that this was
+/// lifted.
 pub(crate) async fn end_reason_after_suspension(
     context: &Arc<SessionContext>,
     identity: &Identity,

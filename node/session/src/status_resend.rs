@@ -1,9 +1,10 @@
-//! Selects the messages whose status is sent again to a JSON client when it is unknown which
-//! updates the client has missed.
+//! Selects the messages whose delivery status the node sends again to a JSON client when it does
+//! not know which status updates the client has missed.
 //!
-//! These are the newest messages of its recent conversations. If the other members lag further
-//! behind, none of those has a status yet, so the user's newest delivered and newest read message
-//! are added. Status is cumulative: they tell the client about all earlier messages too.
+//! The node selects the newest messages of the client's recent conversations. The other members may
+//! be so far behind that they have not received or read any of these messages. The node therefore
+//! adds the user's newest delivered message and newest read message. Status is cumulative, so these
+//! two also tell the client the status of all earlier messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,14 +27,15 @@ use super::setup::RECENT_CONVERSATIONS_MAX;
 /// Limits on the newest messages: per conversation, and in total.
 const NEWEST_PER_CONVERSATION_MAX: u64 = 64;
 const NEWEST_TOTAL_MAX: u64 = 256;
-/// How far to look for a message of the user, back from where all other members have confirmed.
+/// How many messages to search for one that the user sent, going back from the seq that all other
+/// members have confirmed.
 const LOOKBACK_MAX: u64 = 1024;
 
 /// The user's newest delivered and newest read message, by conversation.
 pub(crate) type NewestConfirmed = BTreeMap<ConversationId, SeqRanges>;
 
-/// Reads which messages other members received or read between two sets of indexes, and whether the
-/// shard's record of that is complete.
+/// Reads which messages other members received or read between the applied log indexes `since` and
+/// `until`. Also reports whether the shard has a complete record of that period.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadMissedStatus {
     pub(crate) user: UserId,
@@ -70,8 +72,10 @@ impl ConversationRead for ReadMissedStatus {
 }
 
 /// Finds the user's newest message that all other members have received, and the newest that they
-/// have read, if the device has sent one. Finds nothing if the shard knows every status change after
-/// `since`.
+/// have all read.
+///
+/// Finds nothing if the device has never sent a message in the conversation, or if the shard knows
+/// every status change after `since`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadNewestConfirmed {
     pub(crate) identity: Identity,

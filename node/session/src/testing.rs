@@ -1,4 +1,4 @@
-//! The context of sessions on a fake cluster.
+//! Test helpers that create a session context on top of a fake cluster.
 
 use std::sync::Arc;
 
@@ -25,7 +25,8 @@ use shard::trace::MessageTracer;
 use super::SessionContext;
 use crate::send::{HookClient, SendPipeline};
 
-/// Creates a fake cluster and the session context of a node that it publishes events to.
+/// Creates a fake cluster and the session context of one node. The cluster publishes its events to
+/// that node.
 pub fn fake_session_node() -> (Arc<FakeCluster>, Arc<SessionContext>) {
     let (fake, node) = fake_delivery_node();
     let context = session_context(&fake, node.session_registry, fake.clone());

@@ -250,8 +250,10 @@ fn setup() -> (Arc<FakeCluster>, Arc<SessionContext>, Identity, Identity) {
     (fake, context, alice, bob)
 }
 
-/// An idle WebSocket may cost 20 KiB, and costs 18 KiB with this future. Above 3 KiB the allocator
-/// rounds up to multiples of 512 bytes.
+/// The memory budget of an idle WebSocket is 20 KiB. It currently takes 18 KiB, which includes the
+/// connection's future.
+///
+/// Above 3 KiB, the allocator would round the future's size up to a multiple of 512 bytes.
 #[tokio::test]
 async fn idle_connection_future_is_at_most_3_kib() {
     let drain = watch::channel(None).1;
@@ -318,7 +320,8 @@ async fn dropped_hints_are_recovered_from_replica() {
     fake.send_direct(&alice, "bob", "heard");
     assert_eq!(receiver.expect_texts(2).await, ["unheard", "heard"]);
 
-    // Overflow the mailbox: the session task does not run in between.
+    // Overflow the mailbox. The session task cannot drain it, because it does not run between the
+    // sends.
     let many = HINTS_MAX + 200;
     let expected: Vec<String> = (0..many).map(|number| format!("n{number}")).collect();
     for text in &expected {
@@ -479,8 +482,8 @@ async fn own_message_sent_during_setup_is_not_skipped() {
     assert_eq!((position.skip_own_until, position.next, position.last), (Seq(1), Seq(2), Seq(2)));
 }
 
-/// The route of a lagging node: a message sent through another node appears only when this one
-/// catches up.
+/// Simulates the routing of a lagging node. A message that was sent through another node becomes
+/// visible only when the lagging node catches up.
 struct LaggingRoute {
     fake: Arc<FakeCluster>,
     sender: Mutex<Option<Identity>>,
@@ -820,7 +823,7 @@ async fn draining_node_sends_go_away_and_serves_during_grace_period() {
     assert_eq!(go_away.addresses.len(), OTHER_NODES.len());
     client.send(1, "bob", "on the way").await;
     assert!(matches!(client.expect_send_result(1).await, frames::sent::Result::Stored(_)));
-    // The client does not move, so the connection is closed.
+    // The client does not move to another node, so this node closes the connection.
     assert_eq!(client.wait_closed().await, 1001);
 }
 
@@ -906,8 +909,9 @@ async fn address_changes_go_to_clients_that_asked_for_them() {
 #[tokio::test(start_paused = true)]
 async fn last_connection_to_close_records_last_seen() {
     let (fake, context, alice, _bob) = setup();
-    // The connection closes within the minimum interval between last-seen writes. The second write
-    // waits, and records the time of the close.
+    // The connection closes before the minimum interval between two writes of the last-seen time
+    // has passed. The second write is therefore delayed, but it records the time at which the
+    // connection closed.
     let (one, _) = connect_caught_up(&context, &alice).await;
     fake.clock.advance(2000);
     drop((one.reader, one.writer));
@@ -959,7 +963,8 @@ async fn user_stays_in_the_foreground_until_their_waiting_receipts_are_stored() 
         let (mut conn, _) = connect_caught_up(&context, &bob).await;
         ["one", "two", "three"].iter().for_each(|text| _ = fake.send_direct(&alice, "bob", text));
         conn.expect_texts(3).await;
-        // The node's first receipt goes out at once, and makes the next ones wait.
+        // The node sends its first receipt at once. Having just sent one, it holds back the
+        // receipts that follow.
         conn.confirm(1, direct(), 1, false).await;
         for seq in [2, 3] {
             let conversation = Bytes::copy_from_slice(direct().as_bytes());

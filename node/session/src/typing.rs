@@ -12,8 +12,8 @@ use tokio::time::Instant;
 pub(crate) const TYPING_TIMEOUT: Duration = Duration::from_secs(6);
 /// A repeat of the same state in the same conversation is not broadcast within this interval.
 const BROADCAST_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// Limit, per connection, on both recently broadcast indicators and tracked indicators of other
-/// users. A screen shows only a few.
+/// The most indicators that a connection tracks. The limit applies both to the user's own recently
+/// broadcast indicators and to those of other users. A screen shows only a few.
 const INDICATORS_MAX: usize = 64;
 
 /// The typing state of one connection.
@@ -40,8 +40,9 @@ impl TypingTracker {
 
     /// Records another user's indicator. Returns `true` if the client must be notified.
     ///
-    /// That includes every repeat of "typing". A client runs its own timer too, because it gets no
-    /// "stopped typing" once its connection is lost, and only a repeat restarts that timer.
+    /// The client is also notified of every repeat of "typing". It runs its own expiry timer,
+    /// because it would get no "stopped typing" after losing its connection, and only a repeat
+    /// restarts that timer.
     pub(crate) fn record(&mut self, now: Instant, typing: &TypingEvent) -> bool {
         let key = (typing.conversation, typing.user.clone());
         if !typing.is_typing {

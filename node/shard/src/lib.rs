@@ -15,15 +15,17 @@
 //!    and writes the new rows and the applied index in one atomic batch.
 //! 4. It then publishes events to its listeners. Delivery and the workers start from these.
 //!
-//! There are no distributed transactions. A command that also affects another shard, such as a
-//! user's conversation list, leaves an item in a replicated `Outbox`. The leader proposes the item
-//! there until it succeeds, so such items are idempotent.
+//! There are no distributed transactions. Sometimes a command also affects another shard, for
+//! example the one that holds a user's conversation list. The command then adds an item to its own
+//! shard's `Outbox`, a replicated queue. The leader keeps proposing that item to the other shard
+//! until it succeeds. An item may thus arrive more than once, and so must be idempotent.
 //!
 //! # A read
 //!
-//! A `Query` (`read::query`) is a function of one shard's rows. It runs where the rows are, so it
-//! costs one round trip however many it reads, and none on a node that holds the shard. To make a
-//! read linearizable, a *read barrier* (Raft's ReadIndex) first waits for all earlier commits.
+//! A `Query` (`read::query`) is a function of one shard's rows. It runs on a node that has those
+//! rows. It therefore costs one round trip, however many rows it reads, or no round trip if this
+//! node holds the shard. To make a read linearizable, a *read barrier* (Raft's ReadIndex) first
+//! waits for all earlier commits.
 //!
 //! To add a read, implement `Query` and add it to one of the `register_queries` functions that
 //! `node/src/run/shard_access.rs` calls. For other requests between nodes, see `routing::rpc`.
@@ -32,8 +34,10 @@
 //!
 //! * The same entries produce the same rows, however they are divided into batches.
 //! * The router never retries a command that may have taken effect. It returns `Unknown`.
-//! * A replica's own state defines its slots. A command for another slot has no effect.
-//! * A query sees everything that an earlier query on this node has seen of its shard.
+//! * The slots that a replica is responsible for are recorded in the replica's own state. If it
+//!   applies a command for any other slot, the command has no effect.
+//! * A node's reads never go back in time: a query sees everything that an earlier query from this
+//!   node has seen of the same shard.
 //!
 //! Read `state` first, then `routing::router` and `read::query`.
 

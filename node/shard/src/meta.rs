@@ -26,8 +26,8 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The retry hint returned while the metadata group is not running on this node yet.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// What the client API needs from the metadata group: [`MetaClient`] in production, a fake in
-/// tests. The methods are those of [`MetaClient`].
+/// The operations that the client API needs from the metadata group. [`MetaClient`] implements them
+/// in production, and a fake in tests. They match the methods of [`MetaClient`].
 pub trait MetaGroup: Send + Sync + 'static {
     /// Returns the cluster config as applied on this node.
     fn config(&self) -> Arc<ClusterConfig>;

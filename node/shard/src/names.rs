@@ -1,7 +1,8 @@
-//! Claims a user or group id before it is created, so that ids differ in more than letter case.
+//! Claims a user or group id before it is created, so that no two ids differ only in letter case.
 //!
-//! The claim and the creation commit in different shards. If the creation never happens, the same
-//! spelling can be created at once, and another one after [`chat::NAME_CLAIM_LEASE_MS`].
+//! The claim and the creation commit in different shards, so an id may be claimed but never
+//! created. Such an abandoned claim does not block the id with exactly the same letter case. An id
+//! that differs in case can be created after [`chat::NAME_CLAIM_LEASE_MS`].
 
 use chat::{Outcome, UserId};
 use proto::{Problem, ProblemCode};
@@ -17,8 +18,8 @@ pub struct NameRegistry {
 }
 
 impl NameRegistry {
-    /// Reserves all spellings of `name` for this one. Whether this spelling itself is free is
-    /// decided when it is created.
+    /// Claims `name`, so that nobody can create an id that differs from it only in letter case.
+    /// Whether `name` itself is free is decided later, when it is created.
     ///
     /// # Errors
     /// [`ProblemCode::NameTaken`] if another spelling is in use, or a routing or storage failure.
@@ -28,11 +29,12 @@ impl NameRegistry {
             Problem::new(ProblemCode::NameTaken, detail)
         };
         let lowercase = name.to_lowercase();
-        // Generated group ids have no claim.
+        // Generated group ids have no claim, so check directly whether the lowercase id exists.
         if lowercase != *name && self.exists(&lowercase).await? {
             return Err(taken());
         }
-        // The shard checks the holder again, so a stale read can at worst miss an abandoned claim.
+        // This read may be stale. The shard checks who holds the claim again when it applies the
+        // command, so at worst this node fails to notice that a claim was abandoned.
         let claim = self.shards.name_claim(&lowercase).await?;
         let other = claim.map(|claim| claim.name).filter(|holder| holder != name);
         if let Some(other) = &other
@@ -47,8 +49,11 @@ impl NameRegistry {
         }
     }
 
-    /// Keeps people from choosing another spelling of an id that the application is about to use.
-    /// The application's ids are case-sensitive, so another spelling may exist already.
+    /// Claims an id that the application is about to use, so that users cannot choose an id that
+    /// differs from it only in letter case.
+    ///
+    /// The application's own ids are case-sensitive, so it is not an error if such an id already
+    /// exists.
     ///
     /// # Errors
     /// A routing or storage failure.
@@ -62,7 +67,8 @@ impl NameRegistry {
         }
     }
 
-    /// Returns whether a user or group has exactly this id. `false` is linearizable.
+    /// Returns whether a user or group has exactly this id. A result of `false` comes from a
+    /// linearizable read.
     async fn exists(&self, name: &UserId) -> Result<bool, Problem> {
         Ok(resolve_name(&self.shards, name, Recency::Linearizable).await?.is_some())
     }

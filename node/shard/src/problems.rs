@@ -41,7 +41,9 @@ pub fn from_route(error: &RouteError) -> Problem {
 }
 
 /// Logs a storage error and returns `internal`, so that the details reach the operator but not the
-/// client. A slot that is not held is `unavailable`, and so is a damaged row.
+/// client.
+///
+/// Returns `unavailable` instead if this node does not hold the slot, or if a row is damaged.
 pub fn from_store(error: &StoreError) -> Problem {
     if let StoreError::NotLocal { .. } = error {
         tracing::debug!(%error, "a shard was split or moved during a read");

@@ -1,4 +1,5 @@
-//! Typed reads of a shard, which any node can ask and any replica can answer.
+//! Typed read queries on a shard. Any node can send such a query, and any replica of the shard can
+//! answer it.
 
 pub mod attachments;
 pub mod conversation_lists;

@@ -1,4 +1,4 @@
-//! Finds the node that can serve a command or a read, and carries it there.
+//! Finds the node that can serve a command or a read, and sends the request to that node.
 
 pub mod lease;
 pub mod local_shards;

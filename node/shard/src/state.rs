@@ -2,24 +2,25 @@
 //! the resulting events.
 //!
 //! Raft drives one [`ShardStateMachine`] per shard. It decodes an entry's commands, prefetches the
-//! rows that they need, and lets `chat` decide. All writes of one call go into the tables in
-//! **one** atomic batch, together with the applied index. Only then are the events published, on
-//! every replica.
+//! rows that they need, and lets `chat` decide their outcomes. All writes of one call go into the
+//! tables in **one** atomic batch, together with the applied index. Only then are the events
+//! published, on every replica.
 //!
 //! Invariants:
 //! * Within a batch, later commands see the effects of earlier ones. The cache is never behind the
 //!   tables.
 //! * The same entries produce the same rows, however they are divided into batches.
-//! * Commands owed to another shard stay in this shard's state until they have been executed: see
-//!   [`Outbox`].
+//! * Commands that this shard must send to another shard stay in this shard's state until they have
+//!   been executed there: see [`Outbox`].
 //! * A replica's slots are defined by its own state, never by the cluster config. A command for
-//!   another slot is answered with `moved` and has no effect. From a split's entry on, the new
-//!   group's rows are not written here.
+//!   another slot is answered with `moved` and has no effect. Once it has applied the log entry of
+//!   a split, the state machine no longer writes the rows of the new group.
 //! * A snapshot that is being installed is either not visible at all or rolls forward to
 //!   completion, even after a crash.
 //!
 //! The rules for messages are in `chat`, and row encodings are in `proto`. Nothing here waits for
-//! other nodes. The only task is [`Outbox`], which only resends what the state lists.
+//! other nodes. The only task is [`Outbox`], which only resends the commands that the state lists
+//! as pending.
 
 mod activity_0_2;
 mod applied;

@@ -41,7 +41,8 @@ use crate::routing::router::{Router, SlotOwners};
 /// The group of a test's first shard.
 pub const GROUP: GroupId = GroupId(1);
 
-/// A cluster with one shard. It dereferences to a reader whose reads are not counted.
+/// A fake cluster with one shard. It dereferences to a reader of that shard, whose reads do not
+/// show in the counters of `tables`.
 pub struct FakeCluster {
     machine: Mutex<ShardStateMachine>,
     outbox: Outbox,
@@ -61,7 +62,7 @@ pub struct FakeCluster {
     pub drop_events: Arc<AtomicBool>,
     /// Number of commands submitted.
     pub command_count: Mutex<usize>,
-    /// The time of the entries, which only the test advances.
+    /// The clock that timestamps the log entries. Only the test advances it.
     pub clock: Arc<ManualClock>,
     /// The replicated cluster settings.
     pub settings: Mutex<Settings>,

@@ -1,10 +1,12 @@
-//! Per-message latency tracing: records when each message passed each stage on this node, as times
-//! and counts, never content. It is a diagnostic for operators; delivery does not depend on it.
+//! Per-message latency tracing: records when each message passed each stage on this node.
 //!
-//! Every recent message is recorded under its canonical id, in ring buffers striped by slot. A
-//! record costs one brief lock of a stripe, which other shards' threads rarely contend for, plus
-//! one small allocation per applied batch. Records do not survive a restart, and late deliveries,
-//! such as catching up after days, are not recorded.
+//! The records hold only times and counts, never content. They are a diagnostic for operators, and
+//! delivery does not depend on them.
+//!
+//! Every recent message is recorded under its canonical id, in ring buffers striped by slot.
+//! Recording takes the lock of one stripe briefly, and other shards' threads rarely contend for it.
+//! It also costs one small allocation per applied batch. Records do not survive a restart. Late
+//! deliveries, such as catching up after days, are not recorded.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -23,8 +25,11 @@ const STRIPES: usize = 16;
 /// Capacity of one stripe. At 48 bytes per record a busy node uses 12 MiB in total, which covers
 /// more than five minutes at 100 messages per second.
 const STRIPE_RECORDS_MAX: usize = 16_384;
-/// How many of the newest records are searched for one to merge a delivery into. A group message is
-/// delivered to its members one after another, and these deliveries share one record.
+/// When a delivery is recorded, this many of the newest records are searched for one to merge it
+/// into.
+///
+/// A group message is delivered to its members one after another, and these deliveries share one
+/// record.
 const MERGE_WINDOW: usize = 32;
 const _: () = assert!((SLOTS as usize).is_multiple_of(STRIPES));
 
@@ -93,7 +98,7 @@ impl MessageTracer {
     }
 
     /// Records that the outcome reached the sender's session at `now_us`, and that the message
-    /// arrived `latency` earlier.
+    /// arrived from the sender `latency` before that.
     pub fn record_response(&self, message: CanonicalId, latency: Duration, now_us: u64) {
         let arrived_us =
             now_us.saturating_sub(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
@@ -150,7 +155,7 @@ impl MessageTracer {
     }
 }
 
-/// Returns whether `record` can be the first that a node makes of a message.
+/// Returns whether `record` is of a stage that can be a node's first record of a message.
 fn marks_arrival(record: &StageRecord) -> bool {
     matches!(record.stage, Stage::Applied | Stage::Acknowledged | Stage::Delivered)
 }

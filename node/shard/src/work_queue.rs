@@ -2,11 +2,18 @@
 //! conversations: push, retention and cleanup (decision 0010).
 //!
 //! A listener records the keys that changed in a [`DirtySet`]. The worker moves them into its
-//! [`DueQueue`], which orders them by due time. A key that does not fit, or whose slot another node
-//! leads, is replaced by a request to scan its slot. The scan finds the key again in the tables, so
-//! no work is lost at any number of keys. Every slot starts with such a request, which covers
-//! restarts; the requests that a follower accumulates cover leader changes and splits. A slot that
-//! this node cannot read keeps its request, which covers moves.
+//! [`DueQueue`], which orders them by due time. If a key does not fit, or another node leads its
+//! slot, the key is replaced by a request to scan its slot. The scan finds the key again in the
+//! tables, so no work is lost however many keys there are.
+//!
+//! Scan requests also prevent lost work in other situations:
+//!
+//! * After a restart, the worker scans everything, because a new queue starts with a request for
+//!   every slot.
+//! * After a leader change or a split, the new leader scans the slots for which it accumulated
+//!   requests while it was a follower.
+//! * When a shard moves, a slot that this node cannot read keeps its request until the node can
+//!   read it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -23,8 +30,8 @@ const DIRTY_KEYS_MAX: usize = 1 << 15;
 /// Maximum number of slots that a scan checks for rows without yielding.
 const SLOTS_PER_CHECK: usize = 128;
 
-/// The slots of the shards that this node led at some moment. A stale value only delays or repeats
-/// work.
+/// The slots of the shards that this node led at some moment. If the value is stale, the only harm
+/// is that some work is delayed or repeated.
 #[derive(Default)]
 pub struct LeaderSlots(pub Vec<Range<u16>>);
 
@@ -41,7 +48,8 @@ impl LeaderSlots {
     }
 }
 
-/// A key that a scan of its slot can find again.
+/// The key of a work item, such as a user or a conversation. If the key is dropped from a queue, a
+/// scan of its slot must be able to find it again.
 pub trait SlotKey: Ord + Clone {
     /// Returns the slot whose leader does the work.
     fn slot(&self) -> u16;
@@ -100,8 +108,8 @@ impl<K: SlotKey> DirtySet<K> {
     }
 }
 
-/// The keys that are due soonest, and the slots that must be scanned for all others. `T` is a point
-/// in time.
+/// A bounded queue of the keys that are due soonest. For the keys that do not fit, it records the
+/// slots that must be scanned to find them again. `T` is a point in time.
 pub struct DueQueue<K, T> {
     /// The worker's name in metrics.
     worker: &'static str,
@@ -112,7 +120,7 @@ pub struct DueQueue<K, T> {
     scan_requests: BTreeMap<u16, T>,
     /// The slot ranges that the running scan has yet to check for rows.
     unchecked_ranges: VecDeque<Range<u16>>,
-    /// The slots with rows that the running scan has found and has yet to return.
+    /// The slots in which the running scan has found rows, and which it has not processed yet.
     non_empty_slots: VecDeque<u16>,
 }
 
@@ -130,8 +138,8 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
         }
     }
 
-    /// Makes `key` due no later than `at`. If the queue is full, the key that is due last is left to
-    /// a scan.
+    /// Makes `key` due no later than `at`. If the queue is full, the key that is due last is
+    /// dropped, and a scan of its slot finds it again.
     pub fn insert(&mut self, key: K, at: T) {
         if let Some(before) = self.by_key.get(&key).copied() {
             if before <= at {
@@ -183,8 +191,8 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
         self.by_time.iter().take_while(|(at, _)| *at <= now).count()
     }
 
-    /// Removes and returns the first due key in `leader_slots`. Due keys of other slots are left to
-    /// a scan, in case this node becomes their leader.
+    /// Removes and returns the first due key in `leader_slots`. Due keys of other slots are
+    /// replaced by scan requests, in case this node becomes their leader.
     pub fn pop_due(&mut self, now: T, leader_slots: &LeaderSlots) -> Option<K> {
         while self.next_at()? <= now {
             let (at, key) = self.by_time.pop_first()?;
@@ -197,8 +205,10 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
         None
     }
 
-    /// Starts a scan of those `leader_slots` that are due for one, unless a scan is running. A slot
-    /// that is requested again during a scan waits for the next, so none starves.
+    /// Starts a scan of those `leader_slots` that are due for one, unless a scan is running.
+    ///
+    /// If a slot is requested again during a scan, it waits for the next scan. A frequently
+    /// requested slot therefore cannot starve the others.
     pub fn start_scan(&mut self, now: T, leader_slots: &LeaderSlots) {
         if self.is_scanning() {
             return;
@@ -217,9 +227,10 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
         !self.non_empty_slots.is_empty() || !self.unchecked_ranges.is_empty()
     }
 
-    /// Returns what `read` finds in the next slot of the running scan. Each call does bounded work, so
-    /// it may return nothing before the scan has ended. A slot that this node does not hold now is
-    /// left to the next scan.
+    /// Runs `read` on the next slot of the running scan, and returns what it finds.
+    ///
+    /// Each call does a limited amount of work, so an empty result does not mean that the scan has
+    /// ended. A slot that this node does not hold now is left to the next scan.
     pub fn scan_next_slot<R>(
         &mut self,
         shards: &Shards,
@@ -241,8 +252,8 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
             Some(Ok(found)) => return found,
             None | Some(Err(StoreError::NotLocal { .. })) => self.request_scan([slot], now),
             Some(Err(error)) if error.is_damage() => self.request_scan([slot], now),
-            // Logging is enough: the shard's state machine uses the same tables and stops the
-            // process at its next write.
+            // It is enough to log the storage error. The shard's state machine uses the same
+            // tables, and will stop the process at its next write.
             Some(Err(error)) => {
                 tracing::error!(%error, slot, worker = self.worker, "cannot scan a slot for background work");
             }

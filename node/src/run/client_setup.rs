@@ -131,8 +131,8 @@ impl RunningNode {
         tracing::info!(address = %listener.address(), "ready for clients");
         let notify = SystemdNotifier::from_environment();
         self.tasks.spawn_critical("watchdog", notify.run(listener.address(), self.stop.clone()));
-        // Track it as a task, so that shutdown waits until all connections have been notified and
-        // released.
+        // Track the listener as a task, so that shutdown waits until all connections have been
+        // notified and released.
         self.tasks.spawn_critical("client listener", listener.stopped());
         self.stop.cancelled().await;
         Ok(())
@@ -151,7 +151,8 @@ impl RunningNode {
             );
         }
         let defaults = Limits::default();
-        // After a restart an address must be able to open each of its connections twice.
+        // After a restart, all clients reconnect at once. Make the burst limit on handshakes large
+        // enough for one address to open each of its connections twice.
         let reconnects = listen.connections_per_address_max.saturating_mul(2);
         let reconnects = u32::try_from(reconnects).unwrap_or(u32::MAX);
         Limits {
@@ -243,7 +244,8 @@ impl RunningNode {
         Ok((api_state, sessions))
     }
 
-    /// Starts evening out the connections of this node and the others, unless that is turned off.
+    /// Starts balancing the client connections between this node and the others, unless that is
+    /// turned off.
     fn start_connection_balance(&mut self, sessions: &Sessions) {
         let is_enabled = self.config.listen.balance_connections;
         let connections_max = self.config.listen.connections_max.min(self.descriptors.connections);
@@ -429,7 +431,8 @@ impl RunningNode {
         self.spawn_background("push address sweep", sweep);
     }
 
-    /// Starts trimming the event feed and delivering it to webhooks, where this node leads.
+    /// Starts trimming the event feed and delivering it to webhooks, for the shards that this node
+    /// leads.
     fn start_feed_tasks(&mut self, api_state: &ApiState) {
         let feed = api_state.feed.clone();
         let cluster = api_state.cluster.clone();
@@ -451,7 +454,8 @@ impl RunningNode {
         let sessions = self.node.session_registry.clone();
         let directory = Directory::new(access.cluster.clone(), self.node.peers.clone(), sessions);
         directory.register_requests(&self.node.handlers);
-        // Not in the background, because new connections wait for their registration.
+        // The directory does not run on the low-priority background runtime, because new
+        // connections wait for it to register them.
         self.tasks.spawn_until_stopped("directory", directory.clone().run());
         let watches = WatchService {
             watches: self.node.watches.clone(),
@@ -545,8 +549,11 @@ impl RunningNode {
     }
 }
 
-/// Closes all connections whenever a repair starts, because their positions may be beyond the end of
-/// a conversation. Returns when the node stops.
+/// Closes all connections whenever a repair starts a new history epoch. Returns when the node
+/// stops.
+///
+/// A repair may lose messages, so a connection's position could then be beyond the end of a
+/// conversation.
 async fn close_on_new_history(sessions: Sessions, mut config_rx: ClusterConfigWatch) {
     let epoch = |rx: &ClusterConfigWatch| rx.borrow().as_ref().map(|config| config.history_epoch);
     let mut known = epoch(&config_rx);

@@ -1,5 +1,7 @@
-//! Loads the keys and builds the clients that a configuration names. A node does so when it starts, and
-//! `synod config check` does the same, so that both reach one verdict.
+//! Loads the keys and builds the clients that a configuration refers to.
+//!
+//! Both a starting node and `synod config check` use these functions, so they accept and reject the
+//! same configurations.
 
 use std::sync::Arc;
 
@@ -12,8 +14,8 @@ use workers::push::{ApnsClient, FcmClient, PushServices};
 
 use super::{Error, read_file};
 
-/// Checks everything that a node's start would refuse `config` for, apart from its data directory and
-/// its ports. Changes nothing, and contacts no server.
+/// Checks `config` for everything that would make a node refuse to start, except for problems with
+/// its data directory and ports. Changes nothing, and contacts no server.
 ///
 /// # Errors
 /// The error with which the start would fail.
@@ -23,7 +25,8 @@ pub async fn check_config(config: &Config) -> Result<(), Error> {
     load_issuers(&config.auth).await?;
     open_object_store(config).await?;
     runtime::node_key::check(config)?;
-    // The cluster issues the other certificates when the node joins.
+    // Certificates that the cluster issues when the node joins do not exist yet, so check only
+    // those that the operator provides.
     let issued = IdentityPaths::in_data_dir(&config.data);
     let is_issued_later = !config.is_static_cluster() && !issued.node.exists();
     let is_provided = |files: &[&std::path::PathBuf]| {
@@ -45,7 +48,7 @@ pub(super) async fn load_client_identity(config: &Config) -> Result<ServerIdenti
     Ok(ServerIdentity::from_pem(&chain, &read_file(&config.tls.client_key).await?)?)
 }
 
-/// Loads the keys of the trusted token issuers that are in files.
+/// Loads the keys of those trusted token issuers whose keys are stored in files.
 pub(super) async fn load_issuers(auth: &AuthConfig) -> Result<Issuers, Error> {
     let issuers = Issuers::load(&auth.issuers, &build_key_fetcher(auth).await?).await;
     issuers.map_err(|problem| Error::Config(format!("auth.issuers: {problem}")))
@@ -61,14 +64,17 @@ async fn build_key_fetcher(auth: &AuthConfig) -> Result<Arc<dyn KeyFetcher>, Err
         Some(path) => Some(read_file(path).await?),
         None => None,
     };
-    // Each issuer checks its own URLs.
+    // The shared client allows plain HTTP if any issuer does. That is safe, because each issuer
+    // also checks its URLs against its own setting.
     let allow_plain = auth.issuers.iter().any(|issuer| issuer.allow_plain);
     let config = outgoing::Config { ca_pem, allow_plain, allow_private: true };
     Ok(Arc::new(outgoing::Client::new(&config)?))
 }
 
-/// Opens the object store for assets, if one is configured. The prefix is specific to this
-/// cluster, because objects under it that no record refers to are deleted.
+/// Opens the object store for assets, if one is configured.
+///
+/// The key prefix is specific to this cluster. The cluster deletes any object under its prefix that
+/// none of its records refers to, so the prefix must not be shared.
 pub(super) async fn open_object_store(config: &Config) -> Result<Option<ObjectStoreClient>, Error> {
     let Some(url) = config.assets.store.clone() else { return Ok(None) };
     let settings = config.object_store.clone();

@@ -20,11 +20,12 @@ use crate::node_handle::NodeHandle;
 
 /// The pause between two polls of the status of remote shards.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while one of them has no known leader.
+/// The pause between two polls while a remote shard has no known leader.
 const LEADERLESS_STATUS_INTERVAL: Duration = Duration::from_millis(250);
 
 impl RunningNode {
-    /// Starts both sides of the remote event stream. Returns the listener for this node's replicas.
+    /// Starts the remote event stream, both to serve other nodes and to receive from them. Returns
+    /// the listener for this node's replicas.
     pub(super) fn start_delivery(
         &mut self,
         access: &ShardAccess,
@@ -34,7 +35,8 @@ impl RunningNode {
             self.node.clone();
         session::register_queries(&access.queries, &self.node.recent_changes);
         workers::push::register_queries(&access.queries, self.node.event_buffer.clone());
-        // The fan-out comes last, so that a session that it wakes finds the others up to date.
+        // The fan-out must be the last listener. When it wakes a session, the other listeners have
+        // then already processed the same events.
         let listeners: Vec<Box<dyn ShardListener>> =
             vec![Box::new(self.node.watches.clone()), Box::new(Fanout::new(sessions.clone()))];
         let sink: Arc<dyn ShardListener> = Arc::new(listeners);

@@ -59,17 +59,18 @@ impl RunningNode {
         }
         self.tasks.spawn_critical("peer transport", network.clone().stopped());
         self.attach_network(Arc::new(network.clone()));
-        // No group is running yet, so this node casts no vote before its peers have had the chance
-        // to reject it.
+        // Wait for the peers to admit or reject this node before any group starts. A node that is
+        // rejected therefore never casts a vote.
         if network.wait_for_admission().await.is_some() {
-            // `run_once` also sees the rejection and stops the node.
+            // The node was rejected. Wait forever here: `run_once` also sees the rejection, and
+            // stops the node.
             std::future::pending::<()>().await;
         }
         Ok(())
     }
 
-    /// Creates the handler of other nodes' requests, and registers those that a node answers even
-    /// before it has joined. Must be called only once.
+    /// Creates the handler of other nodes' requests, and registers the requests that a node answers
+    /// even before it has joined. Must be called only once.
     pub(crate) fn build_peer_server(&self) -> Arc<PeerServer> {
         let NodeHandle { raft, wake_batcher, handlers, .. } = self.node.clone();
         directory::register_session_requests(&handlers, &self.node.session_registry);
@@ -89,8 +90,9 @@ impl RunningNode {
         let mut peers: BTreeMap<u64, Vec<String>> = from_config.collect();
         for known in &self.known_peers {
             let addresses = peers.entry(known.node).or_default();
-            // An address in the config file may be newer than the cluster config; one learned when
-            // joining is older.
+            // In a static cluster, the known address comes from the config file. It may be newer
+            // than the one in the cluster config, so try it too. Otherwise it was learned when the
+            // node joined, and is older, so use it only if there is no other.
             if addresses.is_empty() || self.config.is_static_cluster() {
                 addresses.push(known.address.clone());
             }
@@ -117,8 +119,11 @@ impl RunningNode {
     }
 }
 
-/// Keeps this node's addresses, and its `zone` if one is configured, up to date in the cluster config.
-/// It runs for the node's lifetime, because a proposal from before the last restart may still commit late.
+/// Keeps this node's addresses, and its `zone` if one is configured, up to date in the cluster
+/// config.
+///
+/// It runs for the node's whole lifetime, because a proposal from before the last restart may still
+/// commit late and overwrite them with old values.
 pub(super) async fn announce(
     meta: MetaClient,
     node: NodeId,
@@ -159,7 +164,7 @@ pub(super) async fn announce(
     }
 }
 
-/// Returns where this node reached its peers before it restarted.
+/// Returns the addresses at which this node last reached its peers before it restarted.
 fn fallback_addresses(data: &Path) -> BTreeMap<u64, FallbackAddress> {
     let fallback = |(node, peer): (u64, SavedPeer)| {
         Some((node, FallbackAddress { address: peer.last_reached?, name: peer.address }))
@@ -167,8 +172,8 @@ fn fallback_addresses(data: &Path) -> BTreeMap<u64, FallbackAddress> {
     disk::load_peers(data).unwrap_or_default().into_iter().filter_map(fallback).collect()
 }
 
-/// Keeps the list of peers in the data directory `data` equal to that of the cluster config, and
-/// records in it where they were last reached.
+/// Keeps the list of peers in the data directory `data` in sync with the cluster config. The list
+/// also records the address at which each peer was last reached.
 pub(super) async fn save_peers(meta: MetaClient, peers: PeerClient, node: NodeId, data: PathBuf) {
     let mut config_rx = meta.watch_config();
     let mut reached_rx = peers.watch_reached_addresses().await;
@@ -204,7 +209,8 @@ fn update_saved_peers(
     let mut peers = BTreeMap::new();
     for (id, node) in cluster.nodes.iter().filter(|(id, _)| **id != own_id) {
         let address = node.addresses.peer.clone();
-        // A peer that has been down since this process started keeps its address from before.
+        // If this process has not reached the peer yet, keep the address that was saved before the
+        // restart.
         let last_reached =
             reached.get(&id.0).copied().or_else(|| previous.get(&id.0)?.last_reached);
         let has_name = address.parse::<SocketAddr>().is_err();

@@ -26,7 +26,7 @@ pub(crate) struct ShardAccess {
 }
 
 impl RunningNode {
-    /// Must be called before the shards' groups start.
+    /// Builds this node's access to the shards. Must be called before the shards' groups start.
     pub(super) fn build_shard_access(
         &mut self,
         cluster: &ClusterConfig,

@@ -17,9 +17,10 @@ use crate::node_handle::NodeHandle;
 const SHUTDOWN_DRAIN_PERIOD: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for its leaderships and connections to move.
 const HANDOFF_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it stays at least, so that a heartbeat tells its peers that the stop is intended.
+/// The shortest time that a stopping node keeps running, so that a heartbeat can tell its peers
+/// that the stop is intended.
 const ANNOUNCEMENT_TIME: Duration = transport::peer::Config::HEARTBEAT_INTERVAL.saturating_mul(2);
-/// How often it checks for remaining sessions.
+/// How often a stopping node checks whether any sessions remain.
 const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const _: () = assert!(SHUTDOWN_DRAIN_PERIOD.as_millis() < HANDOFF_TIMEOUT.as_millis());
 
@@ -29,7 +30,8 @@ impl RunningNode {
     pub(super) async fn hand_off(&self) {
         self.node.serving_state.send_replace(ServingState::Stopping);
         if !self.node.has_reachable_peer() {
-            // Connections have nowhere to go, but requests that wait for events must end.
+            // There is no node to move connections to. Notify the watchers of `drain_period`
+            // anyway, so that requests that are waiting for events return.
             self.drain_period.send_modify(|_| {});
             return;
         }
@@ -53,8 +55,8 @@ impl RunningNode {
     }
 }
 
-/// Waits until the node is drained through the operations port, then transfers its leaderships. Its
-/// connections move like those of any draining node.
+/// Waits until the node is drained through the operations port, then transfers its leaderships. It
+/// does not move the connections, which move in the same way as for any other drain.
 pub(super) async fn step_down_when_drained(node: NodeHandle, stop: CancellationToken) {
     let drained = async {
         let mut state = node.serving_state.subscribe();
@@ -69,7 +71,8 @@ pub(super) async fn step_down_when_drained(node: NodeHandle, stop: CancellationT
 /// lead.
 async fn step_down(node: &NodeHandle) {
     node.raft.prepare_to_stop();
-    // Report this at once, so that peers that are stopping too do not transfer their groups here.
+    // Report the new health at once, so that peers that are stopping too do not transfer their
+    // leaderships to this node.
     node.peers.set_health(local_health(&node.raft));
     node.raft.transfer_all_leaderships().await;
 }

@@ -11,7 +11,8 @@ use store::tables::{Batch, KeyRange, Row, Tables as _};
 
 use super::membership::TestCluster;
 
-/// Compares constantly, and reads rows in the async task because there are few.
+/// A schedule that compares the replicas constantly. It reads rows directly in the async task,
+/// because the tests have few rows.
 const FAST_SCHEDULE: DigestSchedule = DigestSchedule {
     entries_threshold: 20,
     interval_min: Duration::from_millis(500),

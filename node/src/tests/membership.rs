@@ -111,7 +111,7 @@ impl PeerNetwork for TestTransport {
         Box::pin(async move { response.await.map_err(PeerError::Refused) })
     }
 
-    // The network connects all nodes of a test, and the set of nodes is fixed.
+    // Does nothing: the test network already connects all nodes, and the set of nodes is fixed.
     fn add_peer(&self, _node: u64, _address: String) {}
 
     fn remove_peer(&self, _node: u64) {}
@@ -350,8 +350,8 @@ impl TestCluster {
         })
     }
 
-    /// Waits until the voters of each shard have the same rows and the others among `nodes` have
-    /// neither its group nor any of its rows. Asserts that the voters have `users`.
+    /// Waits until the voters of each shard have the same rows, and the other `nodes` neither run
+    /// the shard's group nor have any of its rows. Asserts that the voters have `users`.
     pub(crate) async fn assert_replicas_match(&self, nodes: &[u64], users: &[UserId]) {
         let is_placed = |group: GroupId, shard: &Shard| {
             let rows = |node: u64| self.views[&node].group_rows(group.0).expect("readable");
@@ -514,7 +514,8 @@ async fn assets_survive_back_to_back_decommissions() {
         .await;
     let gateway = nodes.gateways.lock()[&1].clone();
     let (token, files) = upload(&gateway).await;
-    // The repair sweep skips assets that are new enough to still be replicating.
+    // Advance the clock, because the repair sweep skips assets that are so new that they may still
+    // be replicating.
     nodes.clock.advance(60_000);
     for node in [1, 2, 3] {
         nodes.decommission(node).await;
@@ -641,7 +642,8 @@ fn only_original_voters_of_an_unmoved_shard_bootstrap_it() {
     let bootstrap = StartMode::Bootstrap([1, 2, 3].map(NodeId).into());
     assert_eq!(start_mode(&config, GroupId(1), NodeId(3)), bootstrap);
     assert_eq!(start_mode(&config, GroupId(1), NodeId(4)), StartMode::Join);
-    // Node 3 is a voter, but the shard has moved, so its first entry may list other voters.
+    // Node 3 is a voter of this shard, but it must join instead of bootstrapping. The shard has
+    // moved, so its first log entry may list other voters.
     assert_eq!(start_mode(&config, GroupId(2), NodeId(3)), StartMode::Join);
 }
 

@@ -2,9 +2,11 @@
 //! 0064). Also purges the entries of key backups that were replaced or deleted.
 //!
 //! The user's shard records that work is pending ([`chat::Cleanup`]) and indexes such users. The
-//! shard's leader finds them from events and from a scan of the index, and runs a pass for each.
-//! A pass derives its steps from stored state and is recorded only when it is
-//! complete, so after a crash or a leader change the next one finds what is left.
+//! shard's leader finds them from events and from a scan of the index, and runs a cleanup *pass*
+//! for each.
+//!
+//! A pass derives its steps from stored state, and is recorded as done only when it is complete. So
+//! after a crash or a leader change, the next pass finds the remaining work.
 
 mod pass;
 mod shared;
@@ -38,7 +40,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Most concurrent passes of each kind: for ended devices, and for deleted users. Separate limits
 /// keep long erasures from delaying the removal of devices.
 const PASSES_MAX: usize = 16;
-/// Most passes that run or wait for their turn. Further users stay in the queue.
+/// The most passes that are running or waiting to run. Further users stay in the queue.
 const STARTED_MAX: usize = 1024;
 /// Most users in the queue, at about 200 bytes each.
 const USERS_MAX: usize = 1 << 16;
@@ -93,9 +95,11 @@ impl CleanupWorker {
             let can_start = started.len() < STARTED_MAX;
             if can_start && let Some(user) = queue.pop_due(now, &leader_slots) {
                 match self.pending_account(&user) {
-                    // The user is checked again, here or by the shard's next leader.
+                    // This node cannot read the user's shard now. Check the user again later. If
+                    // the shard has moved away, its next leader does that.
                     Err(StoreError::NotLocal { .. }) => queue.insert(user, now + RECHECK_INTERVAL),
-                    // The shard's state machine uses the same tables and stops the process.
+                    // It is enough to log the storage error. The shard's state machine uses the
+                    // same tables, and will stop the process.
                     Err(error) => {
                         tracing::error!(%error, "cannot read an account from the local replica")
                     }
@@ -105,12 +109,15 @@ impl CleanupWorker {
                     Ok(Some(account)) if started.insert(user.clone()) => {
                         let is_deleted = account.state == AccountState::Deleted;
                         let turns = if is_deleted { &for_deletions } else { &for_devices };
-                        // A user can sign out again and again, but is deleted only once.
+                        // Only the cleanup of devices is charged to the user's budget, because a
+                        // user can cause that work repeatedly by signing out again and again. A
+                        // user is deleted only once.
                         let budget =
                             (!is_deleted).then(|| self.budgets.of(&Payer::Jobs(user.clone())));
                         passes.push(cost::metered(budget, self.run_pass(user, turns)));
                     }
-                    // Nothing is pending, or a pass is running, after which the user is checked.
+                    // Either nothing is pending, or a pass for this user is already running. In the
+                    // second case, the user is checked again after that pass.
                     Ok(_) => {}
                 }
             } else if can_start {

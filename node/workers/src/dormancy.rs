@@ -1,9 +1,9 @@
-//! Makes the idle entries of crowded conversation lists dormant, so that requests stop looking them up
-//! (`docs/design/inbox.md`).
+//! Makes the idle entries of crowded conversation lists dormant, so that requests stop looking them
+//! up (`docs/design/inbox.md`).
 //!
-//! Each replica collects the lists that are due (`shard::read::conversation_lists::CrowdedLists`), and
-//! this worker attends to them. It keeps no state, and need not be on a leader: if it stops, some
-//! entries just stay live.
+//! Each replica collects the lists that are due (`shard::read::conversation_lists::CrowdedLists`),
+//! and this worker processes them. It keeps no state, and need not run on a leader: if it stops,
+//! some entries just stay live.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ use tokio::time::sleep;
 
 /// The pause between two searches for lists that are due.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The lists that are attended to concurrently, so that a very long one does not hold up the others.
+/// How many lists are processed concurrently, so that a very long one does not hold up the others.
 const CONCURRENT_LISTS: usize = 16;
 
-/// The per-node task that attends to the crowded lists of the node's replicas.
+/// The per-node task that processes the crowded conversation lists of this node's replicas.
 pub struct DormancyWorker {
     /// Reads and writes any shard.
     pub shards: Shards,
@@ -83,7 +83,8 @@ impl DormancyWorker {
                 "cannot read a crowded list; its next request will name it again"
             );
         }
-        // Most lists turn out not to be crowded, without any waiting.
+        // Most lists turn out not to be crowded, and are finished without ever awaiting. Yield so
+        // that other tasks can run.
         yield_now().await;
     }
 }

@@ -1,17 +1,21 @@
 //! The event feed: what happened in the cluster, for an application's backend to follow.
 //!
 //! Each shard records references to what its log entries changed (`shard::state::feed`). Any node
-//! serves a page with three kinds of query: a linearizable read of each shard's bounds, reads of the
-//! events after the positions in the [`FeedCursor`], which it merges by time, and reads of what the
-//! events refer to. See `docs/reference/events.md`.
+//! can serve a page, in three steps:
+//! 1. It reads, linearizably, which range of events each shard has.
+//! 2. It reads each shard's events after the position in the [`FeedCursor`], and merges them by
+//!    time.
+//! 3. It reads the data that the events refer to.
+//!
+//! See `docs/reference/events.md`.
 //!
 //! Invariants:
 //! * A cursor moves only over events that were served or filtered out, one at a time, so none is
 //!   skipped or repeated.
 //! * A shard's events are served only after those that its parent recorded before the split, so a
 //!   conversation's events stay in order.
-//! * A shard that cannot confirm a linearizable read is left out, and keeps its position. An empty
-//!   page is returned only if no shard was left out.
+//! * A shard that cannot confirm a linearizable read is left out of the page, and its position in
+//!   the cursor does not change. An empty page is returned only if no shard was left out.
 
 mod batch_sizer;
 mod cursor;
@@ -42,7 +46,8 @@ pub use cursor::FeedCursor;
 pub use trimmer::FeedTrimmer;
 pub use webhooks::WebhookSender;
 
-/// How long a page that the other shards can fill waits for a shard that is slow to confirm.
+/// How long to wait for a shard that is slow to confirm its linearizable read, if the other shards
+/// have enough events to fill the page.
 const SLOW_SHARD_TIMEOUT: Duration = Duration::from_millis(250);
 /// Delay before a shard without a leader is tried again. It is about one failover.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -55,9 +60,9 @@ pub struct PageQuery<'a> {
     pub until: Option<&'a FeedCursor>,
     /// The types to serve; empty for all. The cursor also moves over the other events.
     pub types: &'a BTreeSet<EventType>,
-    /// Most events to move over.
+    /// The most events that the cursor advances over, including those that `types` filters out.
     pub limit: usize,
-    /// Most bytes of JSON. A longer event gets a page of its own.
+    /// The most bytes of JSON in a page. An event that is longer than this gets a page of its own.
     pub bytes_max: usize,
 }
 
@@ -167,8 +172,10 @@ impl EventFeed {
         if covers_all_slots(&feeds) { Ok(feeds) } else { Err(unavailable()) }
     }
 
-    /// Returns the feeds of the shards that confirmed a linearizable read, ordered by group. Does
-    /// not wait long for the rest once the feeds so far are `enough`.
+    /// Returns the feeds of the shards that confirmed a linearizable read, ordered by group.
+    ///
+    /// Once `enough` returns `true` for the feeds that have arrived, it waits only briefly for the
+    /// remaining shards.
     async fn catch_up(
         &self,
         config: &ClusterConfig,
@@ -212,7 +219,8 @@ impl EventFeed {
     }
 }
 
-/// Answers the feed's queries for other nodes. See also [`EventFeed::register_waits`].
+/// Registers the feed's queries with `server`, so that this node answers them for other nodes. See
+/// also [`EventFeed::register_waits`].
 pub fn register_queries(server: &QueryServer) {
     server.register::<ReadFeedBounds>();
     server.register::<ReadWebhooks>();
@@ -220,7 +228,7 @@ pub fn register_queries(server: &QueryServer) {
     server.register::<render::RenderEvents>();
 }
 
-/// Reads which events the shard of a slot has.
+/// Reads the range of event numbers that the shard of a slot has in its feed.
 #[derive(Serialize, Deserialize)]
 struct ReadFeedBounds {
     slot: u16,

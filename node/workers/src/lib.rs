@@ -1,5 +1,5 @@
-//! What a shard's leader does in the background: push notifications, webhooks, retention and
-//! cleanup. Also the event feed, which any node serves.
+//! A node's background work: push notifications, webhooks, retention, cleanup and the summaries of
+//! idle conversations. Also the event feed, which any node serves.
 //!
 //! A state machine cannot read the clock, call another server or write to another shard. Work that
 //! needs any of these is done by a task on the shard's leader. The leader can change at any moment,
@@ -10,7 +10,9 @@
 //! * `retention` proposes `Expire` when a conversation's oldest message is due.
 //! * `cleanup` visits the conversations of deleted users and signed-out devices (`clean_up` in
 //!   `cleanup/pass.rs`), and purges replaced or deleted key backups.
-//! * `dormancy` gives summaries to the idle entries of crowded conversation lists.
+//! * `dormancy` handles users who have many conversations in use. It stores a summary of each idle
+//!   conversation in the user's conversation list, so that a request for the list need not look
+//!   that conversation up.
 //! * `feed` serves events to an application's backend, in pages or by webhook. `chat/src/feed.rs`
 //!   derives the events of a command, and each shard stores them with its other rows.
 //!
@@ -18,21 +20,26 @@
 //!
 //! 1. An event about a new message puts its recipient in a queue on the leader of that user's
 //!    shard.
-//! 2. The grace period passes. The message is still undelivered, and the user is offline.
+//! 2. The leader waits for a grace period. It goes on only if the message is then still undelivered
+//!    and the user is offline.
 //! 3. The leader commits a numbered notification (`Notify`) and sends it to the push service.
-//! 4. It commits `MarkPushed`. After a crash before this step, the same number is sent again.
+//! 4. The leader commits `MarkPushed`. If it crashes before this step, the notification is sent
+//!    again with the same number.
 //!
 //! Push, retention and cleanup find their work through the bounded queues of `shard::work_queue`. A
-//! key that does not fit becomes a request to scan its slot. Such scans also cover restarts and
-//! leader changes. Read that module first, then `retention`, the smallest worker.
+//! queue holds the keys of the users or conversations that need work. If the queue is full, it
+//! drops the key, and notes instead that the key's slot (its hash bucket) must be scanned. The scan
+//! finds the key again in the tables. Such scans also find the pending work after a restart or a
+//! leader change. Read that module first, then `retention`, the smallest worker.
 //!
 //! # Invariants
 //!
 //! * Notifications and webhook batches are delivered at least once, the batches in order.
-//! * Notifications carry no message content, and pushing never delays a message.
+//! * Notifications carry no message content unless the setting `push_content` is on.
+//! * Pushing never delays a message.
 //! * A feed cursor neither skips nor repeats an event, and a conversation's events stay in order
 //!   across a shard split.
-//! * A cleanup pass is recorded only when it is complete.
+//! * The cleanup for a user is recorded as done only when all its steps are complete.
 
 pub mod cleanup;
 pub mod dormancy;

@@ -4,27 +4,29 @@
 //! alone: each conversation's last seq, the user's furthest cursor, and how far each registration
 //! has been notified. If a message from another user stays undelivered for the grace period and the
 //! user is offline, the leader commits a numbered notification (`Notify`), sends it, and records
-//! that it was accepted (`MarkPushed`). A crash or leader change in between resends it under the
-//! same number, so delivery is at least once and a number always refers to the same notification.
-//! There is no write per message.
+//! that it was accepted (`MarkPushed`). After a crash or leader change between these steps, the
+//! notification is sent again under the same number. So delivery is at least once, and a number
+//! always refers to the same notification. There is no write per message.
 //!
-//! A connection in the background counts neither as online nor, when it confirms a message, as a
-//! delivery: only a cursor's foreground position is read here.
+//! A background connection does not make its user count as online, and its confirmations do not
+//! count as deliveries. Only a cursor's foreground position is read here.
 //!
 //! The leader reads conversations with queries. It learns of new messages from the events of its
 //! own replicas (`hints`) and by polling the other shards (`remote_messages`).
 //!
-//! A channel has no cursors, so its read marker takes their place, and a member who is online when
-//! they are checked is not checked again. Only the jobs that `channels` schedules notify of posts.
-//! They have their own limit, so a large channel does not delay other notifications.
+//! A channel has no cursors, so a member's read marker is used instead. If a member is online when
+//! the leader checks them for a post, it does not check them again later. Notifications of channel
+//! posts are sent only by the jobs that `channels` schedules. Those jobs have their own limit, so a
+//! large channel does not delay other notifications.
 //!
-//! `MarkPushed` also records what a phone now shows. When that stops being true (`watches`), the
-//! user's next job withdraws or replaces it without a sound (`job::corrections`).
+//! `MarkPushed` also records which notification a phone now shows. The `watches` module notices
+//! when that notification becomes out of date. The user's next job then withdraws or replaces it
+//! with a silent push (`job::corrections`).
 //!
 //! A user is checked when an event concerns them or a timer of theirs is due, and never
-//! periodically. See [`work_queue`](shard::work_queue) for restarts, leader changes and the
-//! bound on memory. Notifications carry message content only with the setting `push_content`, and
-//! pushing never delays a message. A device's address has one registration among all users
+//! periodically. See [`work_queue`](shard::work_queue) for restarts, leader changes and the bound
+//! on memory. Notifications carry message content only with the setting `push_content`, and pushing
+//! never delays a message. A device's push address has only one registration among all users
 //! (`addresses`).
 
 use delivery::remote_events::EventBuffer;
@@ -61,7 +63,8 @@ pub use vapid::{VapidKeySource, ensure_vapid_key};
 pub use web_push::is_valid_public_key;
 pub use webhook::format_webhook_secret;
 
-/// Answers the queries of other nodes' pushers, and those for dead letters.
+/// Registers the queries that other nodes' pushers send, and the queries for dead letters, so that
+/// this node answers them.
 pub fn register_queries(server: &QueryServer, events: EventBuffer) {
     server.register_as(move |query: &remote_messages::FindRecipients, shard| {
         query.run_with_events(shard, &events)

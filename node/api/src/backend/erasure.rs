@@ -1,5 +1,8 @@
-//! Endpoints that delete a user, or a conversation, message or reaction on a moderator's behalf.
-//! What a user's deletion leaves in other shards is removed by `cleanup`.
+//! Endpoints that delete a user, and endpoints with which a moderator deletes a conversation,
+//! message or reaction.
+//!
+//! A deleted user also has data in shards other than that of their account. The background
+//! `cleanup` removes that data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,15 +36,17 @@ use crate::problems::{self, ApiError};
 use crate::proposals::require_accepted;
 use crate::user::accounts::parse_password;
 
-/// How long a deletion waits for its cleanup, so that most accounts are gone when it returns.
+/// How long a request to delete a user waits for the background cleanup. Most accounts are then
+/// fully removed by the time the response is sent.
 const CLEANUP_WAIT: Duration = Duration::from_secs(2);
 const CLEANUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Delete a user.
 ///
-/// Ends their sessions and empties the account; the id is never given out again. Leaving their
-/// conversations, and erasing their content if requested, continues in the background until
-/// `deletion.finished` is true. `erase` may follow an earlier `keep`.
+/// Ends the user's sessions and empties the account. The user id is never given out again. In the
+/// background, the user is then removed from their conversations, and their content is erased if
+/// requested. That work is done when `deletion.finished` is true. A user who was deleted with
+/// `keep` can be deleted again with `erase`.
 #[utoipa::path(
     delete,
     path = "/v1/admin/users/{user}",
@@ -91,7 +96,8 @@ pub(crate) async fn delete_own_account(
     ApiQuery(query): ApiQuery<DeleteUserQuery>,
     ApiJson(request): ApiJson<DeleteAccountRequest>,
 ) -> Result<Response, ApiError> {
-    // See `Route::mount_path`. RFC 9110, 15.5.6, requires the `Allow` header.
+    // This handler is mounted for every user id, not only for `me` (see `Route::mount_path`). Any
+    // other id gets a 405 response, which must have an `Allow` header (RFC 9110, section 15.5.6).
     if name != "me" {
         return Ok(
             ([(header::ALLOW, "GET,HEAD")], crate::method_not_allowed().await).into_response()
@@ -117,9 +123,10 @@ pub(crate) async fn delete_own_account(
 
 /// Delete any conversation.
 ///
-/// Name it by `conversationId`, by `groupId`, or by `userId` and `peerId`. Its members lose it at
-/// once, with its MLS handshakes and GroupInfo, and its messages are erased in the background. This
-/// cannot be undone: the two users of a direct conversation can never start another.
+/// Identify the conversation by `conversationId`, by `groupId`, or by `userId` and `peerId`. Its
+/// members immediately lose access to it, including its MLS handshakes and GroupInfo. Its messages
+/// are erased in the background. This cannot be undone: the two users of a deleted direct
+/// conversation can never start another.
 #[utoipa::path(
     delete,
     path = "/v1/admin/conversations",
@@ -178,8 +185,8 @@ fn parse_conversation(query: ConversationQuery) -> Result<ConversationId, Proble
 
 /// Delete any message.
 ///
-/// Members see it as if its sender had deleted it. A report of the message keeps its copy. MLS
-/// handshakes are deleted only with their conversation.
+/// To members, it looks as if the sender had deleted the message. If the message was reported, the
+/// report keeps its copy. MLS handshakes are deleted only together with their conversation.
 #[utoipa::path(
     delete,
     path = "/v1/admin/messages/{id}",
@@ -214,8 +221,8 @@ pub(crate) async fn delete_message(
 
 /// Remove any reaction.
 ///
-/// Members see it as if its author had removed it. Its text is erased, with that of the same user's
-/// earlier reactions to the message.
+/// To members, it looks as if the author had removed the reaction. Its text is erased, and so is
+/// the text of the same user's earlier reactions to the message.
 #[utoipa::path(
     delete,
     path = "/v1/admin/messages/{id}/reactions/{user}",
@@ -242,8 +249,8 @@ pub(crate) async fn remove_reaction(
 
 /// Remove another user's reaction.
 ///
-/// For a group's owners and admins, also if that user is no longer a member. Members see it as if its
-/// author had removed it, and its text is erased.
+/// A group's owners and admins can do this, even if the reaction's author is no longer a member. To
+/// members, it looks as if the author had removed the reaction. Its text is erased.
 #[utoipa::path(
     delete,
     path = "/v1/messages/{id}/reactions/{user}",
@@ -269,7 +276,8 @@ pub(crate) async fn remove_reaction_in_group(
     let user = parse_user_id("userId", &user)?;
     let CanonicalId { conversation, seq } =
         id.parse().map_err(|it| invalid_field("canonicalId", it))?;
-    // This read is linearizable, so the role that is checked after it is current too.
+    // This read is linearizable, so the caller's role, which is checked afterwards, is up to date
+    // too.
     let visible = state
         .history
         .visible_history(&caller.user, conversation, Consistency::Linearizable)
@@ -283,7 +291,7 @@ pub(crate) async fn remove_reaction_in_group(
 }
 
 impl ApiState {
-    /// Parses the id of a message that exists, as of a linearizable read.
+    /// Parses a message id, and checks with a linearizable read that the message exists.
     async fn existing_message(&self, id: &str) -> Result<CanonicalId, Problem> {
         let id: CanonicalId = id.parse().map_err(|error| invalid_field("canonicalId", error))?;
         let barrier = self.router.read_barrier(id.conversation.slot()).await;
@@ -294,7 +302,8 @@ impl ApiState {
         }
     }
 
-    /// Deletes `user`, whose account was `before`, and waits briefly for the work that this starts.
+    /// Deletes `user` and waits briefly for the background cleanup that this starts. `before` is
+    /// the account as it was before the deletion.
     async fn delete_account(
         &self,
         user: &UserId,

@@ -26,7 +26,8 @@ use crate::extract::{ApiJson, ApiQuery, PathParam, invalid_field};
 use crate::problems::ApiError;
 
 const LIMIT_DEFAULT: u32 = 100;
-/// Large enough for one consumer to keep up with a cluster at its top rate.
+/// The largest page size. It is large enough for a single consumer to keep up with a cluster at its
+/// maximum throughput.
 const LIMIT_MAX: u32 = 10_000;
 /// Most bytes of events in a page.
 const PAGE_BYTES_MAX: usize = 4 << 20;
@@ -35,8 +36,9 @@ const URL_BYTES_MAX: usize = 1024;
 
 /// Read the event feed
 ///
-/// Returns the events after `cursor`. Following the cursors, on any node, skips and repeats no
-/// event, and the events of one conversation or user come in order.
+/// Returns the events after `cursor`. A consumer that passes each returned cursor to its next
+/// request never misses an event or gets one twice, whichever node it asks. The events of one
+/// conversation or user arrive in order.
 #[utoipa::path(
     get,
     path = "/v1/admin/events",
@@ -67,7 +69,8 @@ pub(crate) async fn list(
     drain_period.mark_unchanged();
     let give_up = async move {
         if wait > 0 {
-            // Either way, the consumer gets an empty page and asks again.
+            // Stop waiting at the deadline, or when the node starts draining. In both cases the
+            // consumer gets an empty page and asks again.
             let _ = timeout_at(deadline, drain_period.changed()).await;
         }
     };
@@ -130,7 +133,8 @@ pub(crate) async fn create_webhook(
     let id = state.entropy.next_u64();
     let mut secret = [0; 32];
     state.entropy.fill(&mut secret);
-    // The rest of the URL may hold a credential.
+    // Write only the URL's origin to the audit log, because the rest of the URL may contain a
+    // credential.
     let origin = transport::outgoing::origin(&url).unwrap_or_default();
     state.audit(&backend, format!("create webhook {} for {origin}", format_id(id))).await?;
     let progress = WebhookProgress { cursor, ..WebhookProgress::default() };
@@ -181,7 +185,7 @@ pub(crate) async fn delete_webhook(
     let found = state.feed.webhooks().await?.into_keys().find(|id| format_id(*id) == name);
     let id = found.ok_or_else(|| Problem::new(ProblemCode::NotFound, "no webhook has this id"))?;
     state.audit(&backend, format!("delete webhook {name}")).await?;
-    // The only refusal says that the webhook is gone already.
+    // A refusal can be ignored: the command is refused only if the webhook is already deleted.
     let command = Command::Webhook { id, command: WebhookCommand::Delete };
     propose(&state.router, WEBHOOK_SLOT, command.encode()).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -1,5 +1,7 @@
-//! Streams everything that is stored about one user as JSON lines. It holds one page of messages at
-//! a time, and reads no further until the client has taken it.
+//! Streams everything that is stored about one user as JSON lines.
+//!
+//! The export holds one page of messages at a time, and does not read the next page until the
+//! client has consumed it.
 
 use std::future::ready;
 use std::pin::pin;
@@ -41,16 +43,21 @@ use crate::user::key_backup::read_backup;
 use crate::user::push_registrations::registration_response;
 use crate::user::sessions;
 
-/// Records of uploads that are read at once.
+/// How many records of uploaded files are read at once.
 const FILES_PER_PAGE: usize = 128;
 const CHANGES_PER_PAGE: usize = 256;
 
 /// Export a user's data.
 ///
-/// Each line is a JSON object with a `type`: first `profile` and `settings`; then `avatar`,
-/// `device`, `push`, `block` and `report` lines; then a `membership` for each conversation that the
-/// user is or was in, followed by their own `message`, `edit` and `reaction` lines there; then a `file` for each upload; then a `keyBackup`, without its encrypted entries, if the
-/// user has one; and last `end`. An export without that line has failed.
+/// Each line is a JSON object with a `type`. The lines come in this order:
+///
+/// 1. `profile` and `settings`.
+/// 2. `avatar`, `device`, `push`, `block` and `report` lines.
+/// 3. A `membership` for each conversation that the user is or was in, followed by the user's own
+///    `message`, `edit` and `reaction` lines in that conversation.
+/// 4. A `file` for each upload.
+/// 5. A `keyBackup`, without its encrypted entries, if the user has one.
+/// 6. `end`. An export without this line has failed.
 #[utoipa::path(
     get,
     path = "/v1/admin/users/{user}/export",
@@ -112,7 +119,7 @@ impl Export {
         self.write(line(&ExportLine::End)).await
     }
 
-    /// Writes what belongs to no conversation.
+    /// Writes the user's data that is not part of any conversation.
     async fn write_account(&mut self, account: Account) -> Result<(), Problem> {
         let shards = &self.state.shards;
         let user = &self.user;
@@ -223,7 +230,8 @@ impl Export {
         if chunk.is_empty() {
             return Ok(());
         }
-        // The response body owns both ends of the channel, so they are dropped together.
+        // This send is not expected to fail: the response body owns both ends of the channel, so
+        // they are dropped together.
         self.chunks.send(chunk).await.map_err(|_| Problem::from_code(ProblemCode::Internal))
     }
 }
@@ -240,7 +248,7 @@ pub(crate) struct ReadOwnChanges {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct OwnChanges {
     changes: Vec<Change>,
-    /// The last change that was read, if any.
+    /// The number of the last change that was read from the log, if any.
     last: Option<ChangeNumber>,
 }
 
@@ -333,7 +341,8 @@ fn membership(
             conversation_id,
             kind: if view.head.is_channel() { Kind::Channel } else { Kind::Group },
             group_id: group.into(),
-            // The name may have been changed since the user left.
+            // Omit the group's name if the user is no longer a member, because the group may have
+            // been renamed since the user left.
             name: role.is_some().then(|| name.clone()),
             role,
             state,

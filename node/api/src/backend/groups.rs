@@ -1,6 +1,9 @@
 //! Endpoints with which the application's backend and operators manage any group, without being a
-//! member. Their commands name the group itself as their author, which
-//! [stands for the backend](chat::ConversationHead::is_backend). No quota, block or hook applies.
+//! member.
+//!
+//! The commands that these endpoints propose have no user as their author. They use the group's own
+//! id instead, which [stands for the backend](chat::ConversationHead::is_backend). Quotas, blocks
+//! and hooks do not apply to these commands.
 
 use std::slice;
 use std::sync::Arc;
@@ -67,7 +70,7 @@ pub(crate) async fn list(
 
 /// Get any group.
 ///
-/// As `GET /v1/groups/{group}`, without `role`.
+/// The response is the same as that of `GET /v1/groups/{group}`, but without `role`.
 #[utoipa::path(
     get,
     path = "/v1/admin/groups/{group}",
@@ -159,8 +162,9 @@ pub(crate) async fn list_members(
 
 /// Add members to any group.
 ///
-/// Also adds users who have left, but not banned ones. A channel takes up to 1,000 users in one
-/// request. In an ordinary group that everyone has left, the least id becomes the owner.
+/// Users who have left the group are added too, but banned users are not. Up to 1,000 users can be
+/// added to a channel in one request. If everyone has left an ordinary group, the added user with
+/// the lowest id becomes its owner.
 #[utoipa::path(
     post,
     path = "/v1/admin/groups/{group}/members",
@@ -189,7 +193,9 @@ pub(crate) async fn add_members(
     if request.members.is_empty() {
         return Err(invalid_field("members", "must not be empty").into());
     }
-    // The shard knows whether this is a channel, and applies its lower limit.
+    // Check the number of members against the limit for ordinary groups. A request to a channel has
+    // a lower limit, which the shard enforces, because the shard knows whether this group is a
+    // channel.
     let members = state.parse_members(&request.members, false).await?;
     let users = Vec::from_iter(members.clone());
     let names: Vec<&str> = users.iter().map(UserId::as_str).collect();
@@ -243,8 +249,8 @@ pub(crate) async fn set_role(
 
 /// Remove a member from any group.
 ///
-/// If they are its last owner, an active member inherits it. A channel's last owner needs an admin to
-/// inherit.
+/// If the member is the group's last owner, an active member becomes the owner. The last owner of a
+/// channel can be succeeded only by an admin.
 #[utoipa::path(
     delete,
     path = "/v1/admin/groups/{group}/members/{user}",
@@ -277,9 +283,11 @@ pub(crate) async fn remove_member(
 }
 
 impl ApiState {
-    /// Records `act` in the audit log, and applies `command`. Before it removes the last owner, it hands
-    /// the group to an active member. `users` and `is_applied` are as for
-    /// [`Self::check_applied`]; a command that accepts its own repetition needs neither.
+    /// Records `act` in the audit log, and applies `command`.
+    ///
+    /// If the command removes the group's last owner, an active member is made an owner first.
+    /// `users` and `is_applied` have the same meaning as in [`Self::check_applied`]. These two
+    /// arguments are not needed for a command that also succeeds when it is repeated.
     pub(crate) async fn manage_group(
         &self,
         backend: &Backend,
@@ -316,7 +324,8 @@ impl ApiState {
     }
 }
 
-/// Reads what a list shows of a group, unless it is deleted.
+/// Reads the summary by which a group is shown in the list of groups. A deleted group has no
+/// summary.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadGroupSummary {}
 

@@ -19,7 +19,7 @@ const TIMEOUT_MS_DEFAULT: u64 = 1000;
 
 /// Set the before-send hook.
 ///
-/// Nodes then ask it about every message and edit. Changing an existing hook keeps its secret.
+/// Nodes then call the hook for every message and edit. Changing an existing hook keeps its secret.
 #[utoipa::path(
     put,
     path = "/v1/admin/hooks/before-send",
@@ -95,7 +95,8 @@ fn without_secret(hook: BeforeSendHook) -> Hook {
 }
 
 impl ApiState {
-    /// Proposes the change, which writes its own audit record.
+    /// Proposes a command that sets or removes the hook. Applying that command also writes the
+    /// audit record, so no separate record is written here.
     async fn set_hook(
         &self,
         backend: &Backend,

@@ -1,9 +1,12 @@
-//! `POST /v1/admin/import`: stores the users, groups and messages of another system (decision 0082).
+//! `POST /v1/admin/import`: stores the users, groups and messages of another system (decision
+//! 0082).
 //!
-//! The body is read one batch at a time: consecutive lines of one type, within [`BATCH_LINES_MAX`]
-//! and [`BATCH_BYTES_MAX`]. Each batch is checked against linearizable reads, cut off at its first bad
-//! line, and then stored concurrently. Every line is idempotent, so an import resumes by being sent
-//! again, and no node keeps any state of it.
+//! The body is read one batch at a time. A batch consists of consecutive lines of one type, limited
+//! by [`BATCH_LINES_MAX`] and [`BATCH_BYTES_MAX`]. Each batch is checked against linearizable reads
+//! and cut off at its first bad line. The remaining lines are then stored concurrently.
+//!
+//! Every line is idempotent, so the caller resumes an import by sending it again. No node keeps any
+//! state about an import.
 
 mod groups;
 mod line;
@@ -37,17 +40,23 @@ use crate::extract::{body_chunks, invalid_field};
 use crate::problems::ApiError;
 
 const BATCH_LINES_MAX: usize = 1000;
-/// A batch ends with the line that takes it to this size, which also bounds its log entries.
+/// A batch is closed as soon as its lines add up to this many bytes. This also limits the size of
+/// the batch's Raft log entries.
 const BATCH_BYTES_MAX: usize = 256 << 10;
-/// Most proposals in flight. Interleaved history has one for almost every line, and only many at
-/// once fill the log entries.
+/// The maximum number of proposals in flight.
+///
+/// Each proposal covers one conversation. If the messages of different conversations are
+/// interleaved, almost every line needs its own proposal. Many proposals must then be in flight at
+/// once to fill the Raft log entries.
 const CONCURRENCY: usize = 512;
-/// Why a group gets no history, as the reason for the field `groupId`.
+/// The reason reported for the field `groupId` when history cannot be imported into a group because
+/// a user created it.
 const TAKEN_BY_USER: &str = "belongs to a group that a user created; choose another id";
 const DELETED_GROUP: &str = "belongs to a deleted group, and is never used again; choose another id, or leave its lines out";
 const NO_SUCH_GROUP: &str = "is not a group; put its `group` line first";
 
-/// Answers the queries of an import for other nodes.
+/// Registers the handlers with which this node answers the queries that an import on another node
+/// sends.
 pub(crate) fn register_queries(server: &QueryServer) {
     server.register::<Batch<ReadName>>();
     server.register::<groups::ReadGroup>();
@@ -56,11 +65,13 @@ pub(crate) fn register_queries(server: &QueryServer) {
 
 /// Import users, groups and messages.
 ///
-/// The body has one JSON object per line, and any size. Messages keep their senders, times and
-/// replies, count as read, and cause no delivery, push, hook call or `message.created`. They must
-/// precede a conversation's first live message. Lines that were imported before are skipped, so
-/// after any error the same body can be sent again. One that differs from what is stored changes
-/// nothing, and is counted as `changed`. An API key needs the scopes `users` and `messages`.
+/// The body has one JSON object per line, and can be of any size. Imported messages keep their
+/// senders, times and replies, and count as read. They cause no delivery, push, hook call or
+/// `message.created` event. They must be imported before the conversation's first live message.
+///
+/// Lines that were imported before are skipped, so after any error the same body can be sent again.
+/// A line that differs from what is already stored changes nothing, and is counted as `changed`. An
+/// API key needs the scopes `users` and `messages`.
 #[utoipa::path(
     post,
     path = "/v1/admin/import",
@@ -95,7 +106,8 @@ pub(crate) async fn import(
     Ok(Json(import.finish().await?))
 }
 
-/// Turns the refusal of line `number` into `invalid_line`. Retryable and internal errors stay as they are.
+/// Turns the problem for which line `number` was refused into an `invalid_line` problem. Retryable
+/// and internal errors are returned unchanged.
 fn bad_line(number: u64, problem: Problem) -> Problem {
     if problem.code.retryable() || problem.code == ProblemCode::Internal {
         return problem;
@@ -103,18 +115,21 @@ fn bad_line(number: u64, problem: Problem) -> Problem {
     Problem { code: ProblemCode::InvalidLine, expected: Some(number), ..problem }
 }
 
-/// Returns the name of the first field that is not the same.
+/// Takes pairs of a field name and whether that field is equal, and returns the name of the first
+/// field that differs.
 fn first_difference<const N: usize>(fields: [(&'static str, bool); N]) -> Option<&'static str> {
     fields.into_iter().find(|(_, is_same)| !is_same).map(|(name, _)| name)
 }
 
-/// Lines that can be stored concurrently, each with its number. At most one of the lists has any.
+/// Lines that can be stored concurrently, each with its line number. At most one of the lists is
+/// non-empty.
 #[derive(Default)]
 struct LineBatch {
     users: Vec<(u64, UserLine)>,
     groups: Vec<(u64, GroupLine)>,
     messages: Vec<(u64, MessageLine)>,
-    /// The ids of the users or groups. A second line for one must see the effect of the first.
+    /// The ids of the users or groups in this batch. A second line with the same id must go in a
+    /// later batch, so that it sees the effect of the first.
     ids: BTreeSet<UserId>,
     bytes: usize,
 }
@@ -142,8 +157,11 @@ struct Import<'a> {
     /// The number of the last line that was read.
     number: u64,
     batch: LineBatch,
-    /// The `group` lines that list other members than are stored. They count as changed unless a
-    /// `members` line follows, which shows that they listed only a part of the members.
+    /// For each group whose `group` line lists other members than the stored group has, the number
+    /// of that line.
+    ///
+    /// Such a line is counted as `changed`, unless a `members` line for the same group follows. A
+    /// `members` line shows that the `group` line listed only some of the members.
     other_members: BTreeMap<GroupId, u64>,
 }
 
@@ -158,7 +176,8 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Takes the next line, and stores the batch if it ends here.
+    /// Adds the next line to the batch. Stores the batch when it is full, or when this line cannot
+    /// be part of it.
     async fn add(&mut self, text: &[u8]) -> Result<(), Problem> {
         self.number += 1;
         if text.len() <= LINE_BYTES_MAX && text.trim_ascii().is_empty() {
@@ -186,7 +205,8 @@ impl<'a> Import<'a> {
                 self.counts += stored.map_err(|problem| bad_line(number, problem))?;
             }
             Line::Message(line) => {
-                // The log entry also has the description of each asset.
+                // The log entry also contains the description of each asset, so count those bytes
+                // too.
                 batch.bytes +=
                     line.body.assets().count() * (FILE_NAME_BYTES_MAX + MEDIA_TYPE_BYTES_MAX);
                 batch.messages.push((number, *line));
@@ -217,10 +237,11 @@ impl<'a> Import<'a> {
     }
 }
 
-/// Who has each of some ids, as of a linearizable read.
+/// Tells for each id in a set whether a user, a group or nobody has that id, as of a linearizable
+/// read.
 struct Names<'a> {
     owners: BTreeMap<UserId, NameOwner>,
-    /// Tells which accounts are the application's.
+    /// Used to determine which accounts belong to the application.
     issuers: &'a auth::issuers::Issuers,
 }
 
@@ -236,8 +257,12 @@ impl<'a> Names<'a> {
         matches!(&self.owners[user], NameOwner::User(account) if account.state == state)
     }
 
-    /// Checks that `user`, whom `field` names, is an account of the application that is not deleted.
-    /// Whoever has registered the id for themselves must not get the history of its rightful owner.
+    /// Checks that `user`, the value of `field`, is an account of the application and is not
+    /// deleted.
+    ///
+    /// An account that does not belong to the application is refused, because an unrelated person
+    /// may have registered that id for themselves. That person must not get the history of the user
+    /// who had the id in the other system.
     fn check_user(&self, field: &str, user: &UserId) -> Result<(), Problem> {
         let reason = match &self.owners[user] {
             NameOwner::User(account) if account.state == AccountState::Deleted => {
@@ -255,7 +280,7 @@ impl<'a> Names<'a> {
     }
 }
 
-/// Who has an id, including deleted users and groups.
+/// The owner of an id. Deleted users and groups still count as owners.
 #[derive(Serialize, Deserialize)]
 enum NameOwner {
     Nobody,

@@ -26,8 +26,8 @@ use crate::{ApiState, display_name};
 
 /// Create a managed group.
 ///
-/// It has no owner, and its members may do what `permissions` says. It appears in their lists with its
-/// first message.
+/// A managed group has no owner, and `permissions` determines what its members may do. The group
+/// appears in the members' conversation lists once it has its first message.
 #[utoipa::path(
     post,
     path = "/v1/admin/groups",
@@ -101,7 +101,10 @@ pub(crate) fn parse_settings(
     })
 }
 
-/// Explains why a group cannot have these settings. Its shard would only say `not_allowed`.
+/// Checks that a group can have these settings, and returns an error that explains why not.
+///
+/// The group's shard would refuse such settings too, but only with `not_allowed` and no
+/// explanation.
 pub(super) fn check_settings(
     settings: &GroupSettings,
     is_managed: bool,

@@ -68,7 +68,8 @@ pub(crate) async fn create(
         let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
         Ok((status, Json(ReportId { id: number.to_string() })))
     };
-    // A retry must succeed even if the message has since been deleted.
+    // Look for the caller's existing report of this message before reading the message. A retry of
+    // the request must succeed even if the message has since been deleted.
     let open = FindOpenReport { reporter: caller.user.clone(), message };
     if let Some(number) = state.shards.query_with(Recency::Linearizable, open).await? {
         state.hold_files(number).await?;
@@ -110,7 +111,8 @@ pub(crate) async fn list(
 
 /// Download a reported file.
 ///
-/// It is kept until the report is deleted, even if its message or the file itself has been deleted.
+/// A reported file is kept until the report is deleted, even if the message or the file itself has
+/// been deleted.
 #[utoipa::path(
     get,
     path = "/v1/admin/reports/{id}/files/{asset}",
@@ -139,7 +141,8 @@ pub(crate) async fn download(
 
 /// Delete a report.
 ///
-/// Erases its copy of the message, and the files that only it has kept. The message itself is not affected.
+/// Erases the report's copy of the message, and any files that were kept only because of this
+/// report. The message itself is not affected.
 #[utoipa::path(
     delete,
     path = "/v1/admin/reports/{id}",
@@ -156,8 +159,10 @@ pub(crate) async fn delete(
     let number = parse_number(&id)?;
     state.audit(&backend, format!("delete report {number}")).await?;
     let files = state.read_report(number).await?.map(|it| it.context.files).unwrap_or_default();
-    // Before, because a retry would not know the files any more; and after, because the request that
-    // created the report may have held them meanwhile.
+    // A report has a hold on each of its files, which keeps the file from being erased. Release the
+    // holds twice. The first time is before deleting the report, because a retry could no longer
+    // look up the files afterwards. The second time is after deleting it, because the request that
+    // created the report may still be running and may have placed the holds in between.
     state.set_holds(&files, number, false).await?;
     commit_info(&state.propose_to_reports(ReportCommand::Delete(number)).await?.outcome)?;
     state
@@ -207,7 +212,8 @@ impl ApiState {
         Ok(found.pop().filter(|(its, ..)| *its == number).map(|(_, report, _)| report))
     }
 
-    /// Makes an open report keep its files. They are in other shards, so this follows its creation.
+    /// Places a hold on each file of an open report, so that the files are kept. The files are in
+    /// other shards, so this is a separate step after the report is created.
     async fn hold_files(&self, number: u64) -> Result<(), Problem> {
         let files = self.read_report(number).await?.map(|it| it.context.files).unwrap_or_default();
         self.set_holds(&files, number, true).await?;
@@ -234,8 +240,9 @@ impl ApiState {
         propose(&self.router, REPORTS_SLOT, proto::Command::Report(command).encode()).await
     }
 
-    /// Copies a message that `reporter` may read into a report. `claimed` stands in for the text of
-    /// an encrypted one.
+    /// Builds a report that contains a copy of a message, provided that `reporter` may read the
+    /// message. If the message is encrypted, the copy uses `claimed`, the text that the reporter
+    /// supplied.
     async fn build_report(
         &self,
         reporter: UserId,
@@ -250,7 +257,7 @@ impl ApiState {
         let unverified = body.encrypted.is_some();
         let attachments = attachment_names(&body);
         if unverified {
-            // Only the ciphertext describes the files.
+            // The files' names, types and sizes are only in the ciphertext, so use placeholders.
             let name = String::new();
             let media_type = "application/octet-stream".to_owned();
             let unknown = |asset| Attachment {
@@ -288,7 +295,7 @@ impl ApiState {
     }
 }
 
-/// Reads the number of a user's open report of a message.
+/// Looks up a user's open report about a message, and returns the report's number.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FindOpenReport {
     reporter: UserId,

@@ -36,20 +36,21 @@ use crate::proposals::require_accepted;
 use crate::user::accounts::parse_new_password;
 use crate::user::users::ReadAccounts;
 
-/// Users per page if the request does not say.
+/// The number of users per page if the request gives no limit.
 const LIMIT_DEFAULT: u32 = 100;
-/// Most users per page: about 9 MiB if all have the largest custom data.
+/// The maximum number of users per page. A full page is about 9 MiB if every user has custom data
+/// of the maximum size.
 const LIMIT_MAX: u32 = 1000;
-/// Slots of this node's replicas that a listing searches before it yields to other tasks.
+/// How many slots a listing searches on this node's own replicas before it yields to other tasks.
 const SLOTS_PER_LOCAL_STEP: u16 = 128;
 /// Most slots that a listing searches with one query to another node.
 const SLOTS_PER_REMOTE_STEP: u16 = 512;
 
 /// Create or update a user.
 ///
-/// The account belongs to the application, so tokens of the application's issuer open it too. Fails
-/// with `name_taken` if the id belongs to a group, a deleted account, an account that a person
-/// registered, or one of another issuer.
+/// The account belongs to the application, so the user can also sign in with tokens from the
+/// application's issuer. Fails with `name_taken` if the id belongs to a group, a deleted account,
+/// an account that a person registered, or an account of another issuer.
 #[utoipa::path(
     put,
     path = "/v1/admin/users/{user}",
@@ -80,7 +81,7 @@ pub(crate) async fn put(
         Some(Some(password)) => {
             Some(state.hash_password(address, parse_new_password("password", &password)?).await?)
         }
-        // No password matches an empty hash.
+        // An empty hash disables password sign-in, because no password matches it.
         Some(None) => Some(String::new()),
         None => None,
     };
@@ -163,22 +164,24 @@ pub(crate) async fn list(
     Ok(Json(UserPage { users: users.collect(), next }))
 }
 
-/// Whose ids a search finds.
+/// The kind of id that a search finds.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum IdKind {
     User,
     Group,
-    /// Needs feature level 3.
+    /// The groups that have this tag. Searching by tag needs feature level 3.
     TaggedGroup(chat::Tag),
 }
 
-/// Finds the least ids that match a query. Ids are sorted only within a slot, so every slot
-/// must be visited. As a query, it runs one step of the search.
+/// A search for the lowest ids that match a list request.
+///
+/// Ids are sorted only within a slot, so the search must visit every slot. When this struct is run
+/// as a shard query, it performs one step of the search.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct IdSearch {
     kind: IdKind,
     prefix: String,
-    /// The least text that a matching id can be.
+    /// The lower bound of the search: no matching id sorts before this text.
     from: String,
     limit: usize,
     /// At most `limit + 1` ids; the extra one shows that there is another page.
@@ -244,8 +247,10 @@ impl IdSearch {
         Ok((ids, next))
     }
 
-    /// Visits the shards one after another, each after a read barrier. The ids found in one let the
-    /// search skip most of those in the next.
+    /// Visits the shards one after another, each after a read barrier.
+    ///
+    /// The ids found in earlier shards limit the search in later ones. Once enough ids have been
+    /// found to fill the page, ids that sort after them can be skipped, which is most of them.
     async fn visit_all_shards(&mut self, shards: &Shards) -> Result<(), Problem> {
         let mut start = 0;
         while start < SLOTS {
@@ -272,7 +277,8 @@ impl IdSearch {
         Ok(())
     }
 
-    /// Reads the ids of a slot until one does not belong on the page.
+    /// Reads the ids of one slot in ascending order, and stops at the first id that does not belong
+    /// on the page.
     fn visit(&mut self, replica: &ShardReader, slot: u16) -> Result<(), StoreError> {
         let first = |from: &str| match &self.kind {
             IdKind::User => replica.first_user(slot, from),
@@ -291,8 +297,8 @@ impl IdSearch {
     }
 }
 
-/// Returns a text that sorts after `id` and before every greater id: a space precedes all of their
-/// characters.
+/// Returns a text that sorts after `id` and before every greater id. This works because a space
+/// sorts before every character that an id can contain.
 pub(crate) fn just_after(id: &UserId) -> String {
     format!("{id} ")
 }
@@ -363,7 +369,7 @@ pub(crate) async fn mint_session(
 /// Sign all of a user's devices out.
 ///
 /// Within 5 s, all nodes reject the devices' tokens and close their connections. Tokens that an
-/// issuer has made so far stay refused.
+/// issuer created before this request remain invalid.
 #[utoipa::path(
     delete,
     path = "/v1/admin/users/{user}/sessions",
@@ -479,7 +485,8 @@ impl ApiState {
         Ok(User::new(user, account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?))
     }
 
-    /// Like [`Self::current_user`], but a failure does not claim that nothing was written.
+    /// Like [`Self::current_user`], for use after a write. A failure is reported as an unknown
+    /// outcome, so that the client does not conclude that nothing was written.
     pub(crate) async fn user_after_write(&self, user: &UserId) -> Result<User, Problem> {
         self.current_user(user).await.map_err(|_| Problem::from_code(ProblemCode::UnknownOutcome))
     }
@@ -521,7 +528,8 @@ mod tests {
         let create = |number: u64| fake.create_user(&format!("user-{number:02}"), number + 1).user;
         let users: Vec<UserId> = (0..60).map(create).collect();
         let shard = |group, slots| fake.new_local_shard(group, slots);
-        // The router knows of neither boundary, as after a recent split.
+        // The router knows neither of the two slot boundaries between these three shards. That is
+        // the situation shortly after a split.
         let placement = Arc::new(RwLock::new(TestPlacement {
             local: vec![shard(1, 0..5000)],
             remote: vec![shard(2, 5000..11_000), shard(3, 11_000..SLOTS)],

@@ -9,7 +9,8 @@ use utoipa::openapi::{RefOr, Schema};
 
 use super::{bound_integers, code_names, for_each_object};
 
-// Schema attributes accept only literals.
+// Schema attributes accept only literals, so the schema repeats the value of `WATCHED_MAX` as the
+// literal 500. This assertion keeps the two values in sync.
 const _: () = assert!(delivery::presence::WATCHED_MAX == 500);
 
 /// Description of one type of JSON frame.
@@ -108,8 +109,8 @@ pub(super) fn document() -> Value {
         "components": { "messages": all, "schemas": components },
     });
     bound_integers(&mut document);
-    // The variants of an untagged enum overlap: a message also has the fields of an
-    // acknowledgement.
+    // Replace `oneOf` with `anyOf`, because the variants of an untagged enum overlap. For example,
+    // a message also has all the fields of an acknowledgement.
     for_each_object(&mut document, &mut |schema| {
         if let Some(variants) = schema.remove("oneOf") {
             schema.insert("anyOf".to_owned(), variants);

@@ -16,8 +16,8 @@ use crate::ROUTES;
 use crate::caller::{DEVICE_HEADER, USER_HEADER};
 use crate::route::Route;
 
-/// The extension in which a handler lists its own problem codes. In the document it also has the
-/// common ones.
+/// The OpenAPI extension in which a handler lists its own problem codes. In the generated document,
+/// the list also includes the codes that are common to all operations.
 pub(super) const PROBLEM_CODES: &str = "x-problem-codes";
 
 /// Response headers that are documented but not always sent.
@@ -113,8 +113,10 @@ pub(crate) fn document(extra: OpenApi) -> Value {
     document
 }
 
-/// Gives each variant of a tagged enum a schema of its own, such as `ImportLineUser`. Generators
-/// number an anonymous variant, or leave out the operations that use it.
+/// Gives each variant of a tagged enum a named schema of its own, such as `ImportLineUser`.
+///
+/// Without a name, client generators give the variant a number, or leave out the operations that
+/// use it.
 fn name_variants(schemas: &mut Value) {
     let schemas = schemas.as_object_mut().expect("the document has schemas");
     let mut named = Vec::new();
@@ -133,7 +135,8 @@ fn name_variants(schemas: &mut Value) {
     }
 }
 
-/// Returns the tag of a variant, which `utoipa` describes as `allOf` its content and its tag.
+/// Returns the tag of an enum variant. `utoipa` describes a variant as an `allOf` of two schemas:
+/// its content and its tag.
 fn variant_tag(variant: &Value) -> Option<&str> {
     let tag = variant["allOf"][1]["properties"].as_object()?.values().next()?;
     tag["enum"][0].as_str()
@@ -144,7 +147,8 @@ pub(super) fn operation_pointer(route: &Route) -> String {
     format!("/paths/{}/{}", route.path.replace('/', "~1"), route.method.to_lowercase())
 }
 
-/// Follows a schema or a response if it is a reference.
+/// If `value` is a reference (`$ref`), returns the schema or response that it points to. Otherwise
+/// returns `value` itself.
 pub(super) fn resolve<'a>(value: &'a Value, document: &'a Value) -> &'a Value {
     let Some(reference) = value["$ref"].as_str() else { return value };
     let target = document.pointer(reference.trim_start_matches('#'));
@@ -210,11 +214,14 @@ fn merge(document: &mut Value, extra: Value) {
     }
 }
 
-/// Adds what a `#[utoipa::path]` attribute does not state. The operation refers to its error
-/// responses, which are added to the components of `document`.
+/// Completes an operation with the parts that its `#[utoipa::path]` attribute does not state.
+///
+/// The operation's error responses are added to the components of `document`, and the operation
+/// holds only references to them.
 fn complete_operation(route: &Route, operation: &mut Value, document: &mut Value) {
     operation["summary"] = operation["summary"].as_str().map(|it| it.trim_end_matches('.')).into();
-    // `security(())` yields one empty requirement, but most tools expect none.
+    // For an operation without authentication, `security(())` yields a list with one empty
+    // requirement. Most tools expect an empty list instead.
     if operation["security"] == json!([{}]) {
         operation["security"] = json!([]);
     } else {
@@ -261,8 +268,11 @@ fn complete_operation(route: &Route, operation: &mut Value, document: &mut Value
     }
 }
 
-/// Describes a response body that has no schema as text or bytes; a generated client would discard
-/// it. Some generators recognize bytes only by `application/octet-stream`, so that is listed too.
+/// Describes a response body that has no schema as text or bytes. Without a schema, a generated
+/// client would discard the body.
+///
+/// Some generators recognize bytes only by `application/octet-stream`, so that media type is listed
+/// too.
 fn describe_raw_body(content: &mut Value) {
     let mut media_types = content.as_object_mut().into_iter().flatten();
     let Some((media_type, body)) = media_types.find(|(_, it)| it["schema"].is_null()) else {
@@ -282,7 +292,8 @@ fn add_common_headers(response: &mut Value) {
     }
 }
 
-/// Returns whether the body may be left out: an object without required fields, or any bytes.
+/// Returns whether a request body with this schema may be omitted. That is the case for an object
+/// without required fields, and for raw bytes.
 fn accepts_empty_body(schema: &Value) -> bool {
     ["required", "minLength", "oneOf", "anyOf"].iter().all(|keyword| schema[keyword].is_null())
 }
@@ -312,7 +323,7 @@ fn problem_codes(route: &Route, operation: &Value) -> Vec<ProblemCode> {
     }
     for parameter in operation["parameters"].as_array().into_iter().flatten() {
         codes.push(InvalidRequest);
-        // An empty path parameter matches no route.
+        // If a path parameter is empty, the path matches no route, so the request gets `not_found`.
         codes.extend((parameter["in"] == "path").then_some(NotFound));
         codes.extend((parameter["name"] == "at_least").then_some(BeyondEnd));
     }
@@ -325,8 +336,10 @@ fn problem_codes(route: &Route, operation: &Value) -> Vec<ProblemCode> {
     ProblemCode::ALL.iter().copied().filter(|code| codes.contains(code)).collect()
 }
 
-/// Names an error response after its codes, such as `OverloadedOrUnavailable`. The codes determine
-/// the whole response, so a name does not change when other operations do.
+/// Names an error response after its codes, such as `OverloadedOrUnavailable`.
+///
+/// The codes determine the whole response, so the name of a response stays the same when other
+/// operations change.
 fn error_response_name(codes: &[ProblemCode]) -> String {
     let names: Vec<String> = codes.iter().map(|code| format!("{code:?}")).collect();
     names.join("Or")

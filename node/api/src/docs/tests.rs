@@ -21,7 +21,8 @@ fn openapi_document() -> Value {
     super::openapi::document(Default::default())
 }
 
-/// Returns the whole document. A test of the cluster API checks that a node serves this one.
+/// Returns the complete OpenAPI document that is checked in under `docs/`. A test of the cluster
+/// API checks that a node serves this same document.
 fn checked_in_document() -> Value {
     let text = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json"));
     serde_json::from_str(text).expect("valid JSON")
@@ -99,7 +100,9 @@ fn request_schemas_match_how_requests_are_validated() {
     assert!(name["maxLength"].is_null(), "maxLength counts characters, but the limit is in bytes");
 }
 
-/// CI runs openapi-python-client. This covers what only openapi-generator fails on.
+/// CI tests the document with the client generator openapi-python-client. This test covers the
+/// constructs that openapi-python-client accepts but that break another generator,
+/// openapi-generator.
 #[test]
 fn no_property_is_only_null_and_every_body_has_a_schema() {
     super::for_each_object(&mut checked_in_document(), &mut |object| {

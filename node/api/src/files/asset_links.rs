@@ -1,7 +1,7 @@
 //! Asset links: expiring URLs for `<video>` and other elements that cannot send a header.
 //!
-//! A link stands in for the access token of the session that created it, for downloads of one
-//! asset. Its token is the third segment of the path, which is never logged.
+//! For downloads of one asset, a link replaces the access token of the session that created the
+//! link. The link's own token is the third segment of its path. That segment is never logged.
 
 use std::sync::Arc;
 
@@ -83,7 +83,9 @@ pub(crate) async fn download(
     let claims = state.tokens.verify_asset_link(state.clock.now(), &token).map_err(link_problem)?;
     let LinkClaims { asset, identity, issued_at } = claims;
     state.authenticator.check_request_session(&identity).await?;
-    // An issuer's device keeps its id when it signs in again, which must not revive its old links.
+    // A device that signs in with an issuer's token keeps its id when it signs in again, so its
+    // session can exist again after a sign-out. Links that were created before the sign-out must
+    // stay invalid, so also check when this link was issued.
     let device = state.shards.device(&identity.user, identity.device).await?;
     if device.is_some_and(|device| device.is_revoked(issued_at)) {
         return Err(Problem::from_code(ProblemCode::SessionEnded).into());

@@ -168,7 +168,8 @@ pub(crate) async fn serve(
     send_asset(state, user, id, asset, request).await
 }
 
-/// Answers a `GET` or `HEAD` request that has been authorized. It counts as a download of `user`.
+/// Answers a `GET` or `HEAD` request that has already been authorized. The request is counted as a
+/// download by `user`.
 pub(crate) async fn send_asset(
     state: &ApiState,
     user: &UserId,
@@ -271,8 +272,8 @@ pub(crate) async fn download_by_uri(
 
 /// Delete a file.
 ///
-/// Only the uploader may. Nobody can download it afterwards, and it no longer counts against the
-/// storage quota. Messages that refer to it stay.
+/// Only the uploader may delete a file. Nobody can download it afterwards, and it no longer counts
+/// against the storage quota. Messages that refer to the file are not deleted.
 #[utoipa::path(
     delete,
     path = "/asset/{id}",

@@ -130,7 +130,7 @@ pub(super) fn respond_with_image(
     let Some(media_type) = image_media_type(&image) else {
         return Err(Problem::new(ProblemCode::NotFound, "there is no avatar").into());
     };
-    // The same bytes as in `avatar_version`.
+    // The ETag uses the same bytes of the digest as `avatar_version`.
     let etag = strong_etag(&avatar_digest(&image).0[..16]);
     let mut response = if is_not_modified(request_headers, &etag) {
         StatusCode::NOT_MODIFIED.into_response()
@@ -142,7 +142,8 @@ pub(super) fn respond_with_image(
     Ok(response)
 }
 
-/// Checks the path of a route that is mounted for every user id; see `Route::mount_path`.
+/// Fails unless the user id in the path is `me`. The check is needed because the route is mounted
+/// for every user id; see `Route::mount_path`.
 fn require_me(user: &str) -> Result<(), Problem> {
     let detail = "you can change only your own avatar, at /v1/users/me/avatar";
     if user == "me" { Ok(()) } else { Err(Problem::new(ProblemCode::NotAllowed, detail)) }

@@ -183,7 +183,8 @@ impl ApiState {
         require_accepted(&self.propose_to_conversation(id, &command).await?.outcome)
     }
 
-    /// Reads the image for the member `user`, or without one for the backend. Empty if there is none.
+    /// Reads the group's avatar for the member `user`, or for the backend if no user is given. The
+    /// result is empty if the group has no avatar.
     async fn read_group_avatar(
         &self,
         group: &str,

@@ -348,8 +348,8 @@ async fn append_body(
     offset: u64,
     body: AppendBody,
 ) -> Result<UploadProgress, Problem> {
-    // Forwarded chunks share a lane with proposals, so they are small. Local chunks are large to
-    // save fsyncs.
+    // Chunks that are forwarded to another node share a stream (lane) with Raft proposals, so they
+    // are kept small. Local chunks are large to save fsyncs.
     let chunk_bytes_max = if node == state.node { CHUNK_BYTES_MAX } else { CHUNK_BYTES };
     let mut offset = offset;
     let mut buffer = BytesMut::new();
@@ -359,7 +359,8 @@ async fn append_body(
         let chunk = body.next().await;
         let (ended, chunk) = match chunk {
             Some(Ok(chunk)) => (None, chunk),
-            // A refusal, such as that of a revoked credential, must not complete the upload.
+            // If the request was refused, for example because its credential was revoked, return
+            // without storing the buffered bytes. They could otherwise complete the upload.
             Some(Err(problem)) if problem.code != ProblemCode::InvalidRequest => {
                 return Err(problem);
             }

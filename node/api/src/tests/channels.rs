@@ -9,8 +9,8 @@ async fn call(state: &Arc<ApiState>, by: &Identity, request: &str, body: Value) 
     send_json(state, method, path, Some(&token(state, by)), body).await
 }
 
-/// Creates the group `news` of this kind. The first user owns it, the next two are members, and the
-/// last one is not.
+/// Creates `news` as a group or channel, depending on `kind`, and returns four users. The first
+/// user owns it, the next two are members, and the last one is not a member.
 async fn news(kind: &str) -> (Arc<FakeCluster>, Arc<ApiState>, [Identity; 4]) {
     let (fake, state) = fake_node();
     let users = [("alice", 1), ("bob", 2), ("carol", 3), ("dave", 4)];
@@ -45,7 +45,7 @@ async fn members_are_paged_in_groups_and_channels() {
 #[tokio::test]
 async fn refusals_do_not_reveal_who_is_in_a_channel() {
     let (fake, state, [alice, bob, carol, dave]) = news("channel").await;
-    // Otherwise her block of the owner would take Carol out of the channel.
+    // Carol pins the channel. Otherwise she would leave it automatically when she blocks its owner.
     call(&state, &carol, &format!("PUT /v1/conversations/{}/pin", news_id()), Value::Null).await;
     for other in [&carol, &dave] {
         for blocked in ["alice", "bob"] {
@@ -59,7 +59,8 @@ async fn refusals_do_not_reveal_who_is_in_a_channel() {
         {
             assert_eq!(call(&state, &bob, request, body.clone()).await.body["code"], code);
         }
-        // After a retry, the node checks whether the first attempt took effect.
+        // The lost response makes the node retry the command and then check whether the first
+        // attempt took effect. That check must not reveal whether the other user is a member.
         fake.faults.lock().push_back(InjectedFault::ResponseLost);
         let remove = format!("DELETE /v1/groups/news/members/{}", other.user);
         assert_problem(&call(&state, &bob, &remove, Value::Null).await, 403, "not_allowed");

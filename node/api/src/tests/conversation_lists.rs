@@ -1,5 +1,5 @@
-//! Tests of the rate at which other users add to a conversation list. A request beyond it is rejected
-//! before anything is created.
+//! Tests the limit on how fast other users can add conversations to a user's list. A request that
+//! exceeds the limit is rejected before anything is created.
 
 use super::*;
 
@@ -47,7 +47,8 @@ async fn strangers_are_limited_by_rate_and_the_backend_is_not() {
     assert_eq!(check(true).await.map_err(|it| it.expected), Err(Some(DIRECT_PER_DAY as u64)));
     check(false).await.expect("the backend is not limited");
 
-    // Only a quorum can tell that the conversation was not created through another node.
+    // The limit applies only to new conversations. Without a quorum, the node cannot rule out that
+    // another node has already created this one, so it answers `unavailable`.
     fake.partitioned.store(true, Ordering::Relaxed);
     assert_eq!(check(true).await.map_err(|it| it.code), Err(ProblemCode::Unavailable));
     fake.partitioned.store(false, Ordering::Relaxed);
@@ -74,7 +75,8 @@ async fn one_stranger_has_a_share_of_the_groups_and_a_block_returns_it() {
             is_unsolicited: true,
             adder,
         };
-        // The proposer's command and that of the outbox count once together.
+        // The command arrives twice, from the proposing node and from the shard's outbox, but
+        // counts only once.
         fake.apply_user(&user("bob"), &add);
         fake.apply_user(&user("bob"), &add);
     }

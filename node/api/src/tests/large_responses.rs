@@ -1,4 +1,4 @@
-//! Large results arrive complete, in one response or in several pages.
+//! Tests that large results arrive complete, in one response or in several pages.
 
 use chat::limits::TEXT_BYTES_MAX;
 use chat::{CanonicalId, ChangeMessage, Command, MessageId, MessageOp, Report, ReportCommand, Seq};
@@ -6,7 +6,8 @@ use shard::read::history::Consistency;
 
 use super::*;
 
-/// This many texts of the largest size need several pages.
+/// The number of texts of the maximum size that the tests use. It is high enough that they need
+/// several pages.
 const TEXTS: u64 = 40;
 
 #[tokio::test]

@@ -1,4 +1,5 @@
-//! Tests that user and group ids differ in more than letter case.
+//! Tests that a new user or group cannot take an id that differs from an existing id only in letter
+//! case.
 
 use auth::authenticator::VerifiedToken;
 use auth::issuers::ExternalToken;
@@ -19,7 +20,8 @@ async fn users_and_groups_keep_their_names_after_the_lease() {
     assert_eq!(register(&state, "Maria").await, 201);
     assert_eq!(create("Team").await, 201);
     for _ in 0..2 {
-        // `alice` was created without a claim.
+        // `Alice` must be refused too, although the test created the user `alice` directly, without
+        // the command that claims a name.
         for name in ["maria", "MARIA", "team", "TEAM", "Alice"] {
             assert_eq!(register(&state, name).await, 409, "{name}");
             assert_eq!(create(name).await, 409, "{name}");

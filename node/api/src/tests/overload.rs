@@ -45,7 +45,8 @@ async fn flood_of_rejected_requests_delays_only_rejections() {
         let (_fake, state, _, token) = alice_and_bob();
         let rejected = RateLimit { per_second: 1, burst: 3 };
         state.limits.set_rates(&LimitsConfig { rejected, ..LimitsConfig::default() });
-        // Returns the status, and whether virtual time has passed.
+        // Sends a request. Returns its status, and whether the response was delayed (in the test's
+        // virtual time).
         let get = async |path: &str, token: &str| {
             let started = Instant::now();
             let response = send_json(&state, "GET", path, Some(token), Value::Null).await;

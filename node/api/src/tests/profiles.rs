@@ -1,4 +1,5 @@
-//! Tests that changes reach the profiles that a node has cached for the users of other nodes.
+//! A node caches the profiles of users whose shards are on other nodes. These tests check that
+//! changes to such a user take effect despite the cache.
 
 use chat::UserCommand;
 use shard::read::profiles::Profiles;

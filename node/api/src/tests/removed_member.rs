@@ -1,5 +1,5 @@
-//! A member who is removed while their request is being handled sees nothing that happened after
-//! the removal.
+//! Tests that a member who is removed while their request is being handled sees nothing that
+//! happened after the removal.
 
 use super::*;
 
@@ -34,7 +34,8 @@ async fn response_contains_nothing_after_concurrent_removal() {
             send_json(&state, "GET", &path, Some(&token(&state, &bob)), Value::Null).await;
         let body = response.body.to_string();
         assert_eq!(response.status, StatusCode::OK, "{path}: {body}");
-        // The list reads the membership again for its page, and then leaves the group out.
+        // The conversation list checks the membership a second time when it builds its page. It
+        // then sees the removal and omits the group, so an empty list is correct too.
         let is_left_out = response.body["conversations"] == json!([]);
         assert!(
             (is_left_out || body.contains("hello")) && !body.contains("secret"),

@@ -1,4 +1,5 @@
-//! Requests of a user whose own shard works, while that of one of their conversations does not.
+//! Tests the requests of a user whose own shard is available, while the shard of one of their
+//! conversations is not.
 
 use search::{Search, SearchCoordinator};
 use shard::read::conversation_lists::ConversationLists;
@@ -15,8 +16,8 @@ fn with_alice(name: &str) -> ConversationId {
     ConversationId::direct(&user("alice"), &user(name))
 }
 
-/// Bob, Carol and Dave write to Alice in this order, and then Carol's conversation has an `outage`.
-/// Also returns Alice's access token.
+/// Creates a cluster in which Bob, Carol and Dave write to Alice in this order. The shard of
+/// Carol's conversation then suffers `outage`. Also returns Alice's access token.
 fn during(outage: Outage) -> (Arc<FakeCluster>, Arc<ApiState>, String) {
     let (fake, mut state) = fake_node();
     let alice = fake.create_user("alice", 1);

@@ -1,4 +1,4 @@
-//! Tests of whom `GET /v1/users` finds.
+//! Tests which users a search with `GET /v1/users` finds.
 
 use chat::UserCommand;
 use cluster_config::Setting;

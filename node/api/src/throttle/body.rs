@@ -1,7 +1,8 @@
 //! Charges the bodies of a request and of its response to the payer, chunk by chunk.
 //!
-//! A client decides how long its body takes, so the credential is checked again with every chunk and
-//! at the end. No handler can therefore act on data that arrived after a revocation.
+//! A client can take as long as it likes to send a body, and its credential may be revoked in the
+//! meantime. The credential is therefore checked again with every chunk and at the end, so that no
+//! handler acts on data that arrived after a revocation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +22,10 @@ use super::RequestThrottle;
 use crate::caller::Credential;
 use crate::extract::{BodyChunks, BodyError, body_chunks, body_too_large};
 
-/// The price of encrypting and writing one byte of a response. On the connection of a proxy, that
-/// work cannot be measured per caller.
+/// The estimated cost of encrypting and writing one byte of a response.
+///
+/// This is an estimate because the work happens on the connection, and many callers may share one
+/// connection through a proxy. The work therefore cannot be measured per caller.
 const NANOSECONDS_PER_RESPONSE_BYTE: u64 = 1;
 
 /// The body of a request, as it arrives.
@@ -36,7 +39,8 @@ pub(super) struct RequestBody {
 }
 
 impl RequestBody {
-    /// Wraps `body`. `memory` grows with the bytes that arrive, whatever length was declared.
+    /// Wraps `body`. The reservation `memory` grows as bytes arrive, regardless of the length that
+    /// the request declared.
     pub(super) fn new(
         body: Body,
         throttle: Arc<RequestThrottle>,
@@ -54,8 +58,10 @@ impl RequestBody {
     /// If the wait is too long, or the credential is revoked meanwhile.
     pub(super) async fn admit(mut self) -> Result<Body, Problem> {
         let throttle = Arc::clone(&self.throttle);
-        // A connection buffers the body of a waiting request outside the memory budget. The cap on
-        // an account's connections bounds that, but not for a client without an account.
+        // While a request waits for its payer's budget, its connection buffers the body, and that
+        // memory is not counted in the memory budget. For a client with an account, the cap on the
+        // account's connections limits this memory. A client without an account has no such cap, so
+        // read its body before waiting, which counts the memory.
         let is_in_debt = cost::current_budget().is_some_and(|budget| budget.is_in_debt());
         if self.credential.is_none() && is_in_debt {
             let body = self.buffer().await;
@@ -74,8 +80,10 @@ impl RequestBody {
         })))
     }
 
-    /// Reads the small body of a request without a credential. An error is kept for the handler,
-    /// which may have a better one, such as `unauthenticated`.
+    /// Reads the whole body of a request without a credential. Such a body is small.
+    ///
+    /// A read error is passed on to the handler, which may have a more useful error to return, such
+    /// as `unauthenticated`.
     async fn buffer(mut self) -> Body {
         let mut bytes = Vec::new();
         loop {
@@ -92,17 +100,20 @@ impl RequestBody {
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, Problem> {
         let chunk = match self.receive().await {
             Ok(chunk) => chunk,
-            // A resumable upload stores what it has when its body breaks off.
+            // Check the credential even if the body breaks off. A resumable upload stores the bytes
+            // that it has received in that case, which must not happen after a revocation.
             Err(problem) => return self.check_credential().await.and(Err(problem)),
         };
         match chunk {
             Some(_) if self.credential.is_none() => {}
             Some(_) => cost::pace().await,
-            // Many requests may have been admitted before any of them had cost anything.
+            // Check the budget again at the end of the body. Many requests may have been admitted
+            // at once, before any of them had been charged.
             None if self.received_bytes <= CHUNK_BYTES_MAX => {
                 self.throttle.wait_until_debt_paid().await?;
             }
-            // A long upload has paid as it went.
+            // A long upload needs no final check, because it was already charged and slowed down
+            // chunk by chunk.
             None => {}
         }
         self.check_credential().await?;
@@ -117,11 +128,13 @@ impl RequestBody {
             return Err(body_too_large(bytes_max));
         }
         let Some(mut chunk) = self.chunks.next().await.transpose()? else { return Ok(None) };
-        // The handler sees the part within the limit, which may already show that it is malformed.
+        // Pass on the part of the chunk that is within the limit. It may be enough for the handler
+        // to see that the body is malformed.
         let allowed_bytes = bytes_max - self.received_bytes;
         self.received_bytes += chunk.len();
         chunk.truncate(allowed_bytes);
-        // Only uploads are larger than a chunk of a file, and they keep one chunk at a time.
+        // Reserve at most `CHUNK_BYTES_MAX`. Only uploads have larger bodies, and they keep only
+        // one chunk in memory at a time.
         let kept_bytes = self.received_bytes.min(bytes_max).min(CHUNK_BYTES_MAX);
         self.memory
             .lock()
@@ -136,8 +149,10 @@ impl RequestBody {
     }
 }
 
-/// Charges a response body to the current payer. A streamed one, such as a file or an export, is
-/// produced after the handler has returned, so each of its chunks is metered and paced.
+/// Charges a response body to the current payer.
+///
+/// A streamed body, such as a file or an export, is produced after the handler has returned. Each
+/// of its chunks is therefore charged separately, and delayed to stay within the payer's budget.
 pub(super) fn charge_response(body: Body) -> Body {
     if let Some(length) = body.size_hint().exact() {
         charge_written(length);

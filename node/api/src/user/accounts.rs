@@ -55,12 +55,13 @@ pub(crate) async fn register(
         return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
     }
     if state.meta.config().is_repairing() {
-        // The id may be that of a lost account, which the repair is about to restore.
+        // The requested id may belong to an account in a lost shard, which the repair is about to
+        // restore.
         let detail = "registration is paused while lost shards are repaired";
         return Err(Problem::new(ProblemCode::Unavailable, detail).into());
     }
-    // Names are never released, so a name that is taken on any replica is taken for good.
-    // Reject it before paying for a password hash.
+    // A local read is enough here. Names are never released, so a name that is taken on any replica
+    // is taken permanently. Reject the name now, before the expensive password hash is computed.
     if state.shards.user(&user).await?.is_some() {
         return Err(Problem::from_code(ProblemCode::NameTaken).into());
     }
@@ -102,9 +103,11 @@ pub(crate) async fn login(
     let password = parse_password("password", &request.password)?;
     let device_name = display_name::normalize(&request.device_name.unwrap_or_default());
     let wrong_credentials = || Problem::from_code(ProblemCode::WrongCredentials);
-    // Phone keyboards add a space after a completed word, and no id contains one.
+    // Trim the id, because phone keyboards add a space after a completed word. No valid id contains
+    // a space.
     let user = UserId::parse(request.user_id.trim()).map_err(|_| wrong_credentials())?;
-    // Check the address first, so that a throttled client causes no work on other nodes.
+    // Check the rate limit of the client's IP address first, so that a throttled client causes no
+    // work on other nodes.
     state.limits.check_password_rate(Instant::now(), address).map_err(Problem::from)?;
     // Always do a linearizable read and one hash, so that timing does not reveal whether the user
     // exists.
@@ -184,8 +187,9 @@ pub(crate) async fn refresh(
     }
     let new =
         state.tokens.next_refresh_token(&old.identity, &presented).map_err(problems::from_token)?;
-    // A forged token must neither end the session nor reach the log. A token whose key was retired
-    // looks the same as a forged one, so compare it with the stored digest.
+    // A forged token must not end the session or cause a write to the Raft log. But a token that
+    // fails verification is not necessarily forged: it may be a real token whose signing key was
+    // retired. To tell the two apart, compare the token with the stored digest.
     if !genuine {
         let stored = state.stored_refresh_digest(&old.identity).await?.ok_or_else(stale)?;
         if stored != old.digest() && stored != new.digest() {
@@ -199,8 +203,8 @@ pub(crate) async fn refresh(
     let command = UserCommand::RefreshSession { device, old: old.digest(), new: new.digest() };
     match state.propose_to_user(&user, &command).await?.outcome {
         Outcome::Refused(Refusal::StaleRefresh) if genuine => {
-            // The token's successor has been used. The client and a thief cannot be told apart, so
-            // end the session.
+            // This token is being reused after its successor was used, so it may have been stolen.
+            // The node cannot tell the real client from a thief, so it ends the session.
             tracing::warn!(%user, %device, "refresh token was reused; ending the session");
             state.propose_to_user(&user, &UserCommand::EndSession { device }).await?;
             Err(stale().into())
@@ -239,8 +243,9 @@ pub(crate) async fn logout(
 /// Returns the access token lifetime for `device`: `ttl` reduced by up to a quarter.
 ///
 /// The jitter keeps devices that got their tokens at the same moment from refreshing in lockstep.
-/// It is fixed per device because programs that share a session must refresh together: presenting a
-/// refresh token after its successor was used ends the session.
+/// It is fixed per device, because programs that share a session must refresh at the same time.
+/// Otherwise one of them could present a refresh token after another had already used that token's
+/// successor, which would end the session.
 fn jittered_ttl(ttl: Duration, device: DeviceId) -> Duration {
     let [lowest, ..] = device.0.to_le_bytes();
     ttl - ttl * u32::from(lowest) / 1024
@@ -279,7 +284,8 @@ impl ApiState {
         DeviceId(self.entropy.next_u64().max(1))
     }
 
-    /// Returns whether the account has this salted hash, which proves that this request created it.
+    /// Returns whether the account's password hash is `hash`. The hash has a random salt, so a
+    /// match proves that the request that computed it created the account.
     async fn has_password_hash(&self, user: &UserId, hash: &str) -> Result<bool, Problem> {
         let account = self.current_account(user).await?;
         Ok(account.is_some_and(|account| account.password_hash == hash))

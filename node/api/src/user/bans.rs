@@ -25,7 +25,8 @@ use crate::proposals::require_applied;
 
 /// Ban a user from a group.
 ///
-/// Removes them if they are a member. Owners and admins only; banning either takes an owner.
+/// Removes the user if they are a member. Only owners and admins can ban users, and only an owner
+/// can ban an owner or admin.
 #[utoipa::path(
     put,
     path = "/v1/groups/{group}/bans/{user}",
@@ -137,8 +138,8 @@ impl ApiState {
         Ok(StatusCode::NO_CONTENT)
     }
 
-    /// Returns whether the group exists and its ban of `user` equals `banned`, in a linearizable
-    /// read.
+    /// Checks with a linearizable read that the group exists, and that `user` is banned from it if
+    /// `banned` is true, or not banned if it is false.
     async fn has_ban_state(
         &self,
         id: ConversationId,

@@ -113,8 +113,10 @@ impl ApiState {
         let command = Command::SetBlock { by: by.clone(), user: user.clone(), blocked };
         let changed_at =
             commit_info(&self.propose_to_conversation(id, &command).await?.outcome)?.at;
-        // The outbox makes the same update, but the caller must find it in the list at once. The
-        // block is already in force, so no error may claim that the request had no effect.
+        // The block is now stored in the direct conversation. That shard's outbox also adds it to
+        // the caller's block list, but update the list here too, so that the caller sees the change
+        // immediately. If this fails, report an unknown outcome: the block is already in force, so
+        // the error must not suggest that the request had no effect.
         let entry = BlockListEntry { blocked, changed_at };
         let listed =
             self.propose_to_user(&by, &UserCommand::ListBlock { other: user.clone(), entry }).await;
@@ -125,13 +127,19 @@ impl ApiState {
         Ok(StatusCode::NO_CONTENT)
     }
 
-    /// Takes `user` out of the channels, and any flood of groups, that `adder` has added them to and that they
-    /// have never used. One whose shard is unavailable stays, until the user blocks `adder` again.
+    /// Removes `user` from the channels that `adder` added them to and that `user` has never used.
+    ///
+    /// If `adder` has also added `user` to more than 64 ordinary groups that `user` has never used,
+    /// `user` is removed from those too.
+    ///
+    /// If a group's shard is unavailable, the user stays in that group until they block `adder`
+    /// again.
     async fn leave_unused_groups(&self, user: &UserId, adder: &UserId) {
         const CONCURRENT_GROUPS: usize = 64;
         let groups = self.lists.groups_to_leave(user, adder).await.unwrap_or_default();
         let leave = async |&UnusedGroup { id, is_channel }: &UnusedGroup| {
-            // The adder may have made the user an owner, and even the last one, who cannot simply leave a
+            // If the user owns the group, pass the ownership to another member first. The adder may
+            // have made the user an owner, or even the last owner, who cannot simply leave a
             // channel.
             workers::cleanup::hand_over(&self.shards, id, user).await?;
             let command = if is_channel {
@@ -168,7 +176,7 @@ impl ApiState {
     }
 }
 
-/// Reads whether a user has blocked this one.
+/// Reads whether a user has blocked `other`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadHasBlocked {
     pub(crate) other: UserId,

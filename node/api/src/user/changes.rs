@@ -27,7 +27,7 @@ use crate::proposals::require_accepted;
 
 /// Edit a message.
 ///
-/// Only its sender may. Replaces the text, the custom data or the mentions.
+/// Only the sender may edit a message. An edit replaces the text, the custom data or the mentions.
 #[utoipa::path(
     patch,
     path = "/v1/messages/{id}",

@@ -34,13 +34,15 @@ use crate::caller::Caller;
 use crate::extract::{ApiQuery, PathParam, invalid_field};
 use crate::problems::{self, ApiError};
 
-/// How many users that the last message mentions an entry has the profile of: about a line of preview.
+/// An entry includes the profiles of at most this many users that its last message mentions. That
+/// is enough for about one line of preview.
 const MENTIONED_PROFILES_MAX: usize = 4;
 
 /// List your conversations.
 ///
-/// A page costs the same however many there are. Keep its `token`, and later ask with `since` for what
-/// has changed: a conversation may then be reported twice, but is never missed.
+/// The cost of a page does not depend on how many conversations you have. Keep the `token` of the
+/// response, and pass it as `since` later to get what has changed. A conversation may then be
+/// reported twice, but is never missed.
 #[utoipa::path(
     get,
     path = "/v1/conversations",
@@ -80,7 +82,9 @@ pub(crate) async fn list(
             return Err(invalid_field("since", "cannot be combined with a filter").into());
         }
         Some(since) => {
-            // A page of changes has its own token as `next_after`.
+            // If the changes span several pages, each page's `next_after` is itself a token, which
+            // the client passes back as `after`. So `after`, if present, is used instead of
+            // `since`.
             let since =
                 after.map_or(parse_token("since", &since), |it| parse_token("after", &it))?;
             state.lists.changes(user, owner, &since, limit).await?
@@ -142,7 +146,8 @@ pub(crate) async fn show(
         let barrier = state.shards.router().read_barrier(user.slot()).await;
         barrier.map_err(|error| problems::from_route(&error))?;
     }
-    // A member can learn of a conversation before it is on their list.
+    // The list entry may be missing, because a member can learn of a conversation before it is
+    // added to their list.
     let entry = state.shards.list_entry(user, id).await?.map(|entry| ListEntry::new(id, entry));
     let flags = entry.as_ref().map(OwnEntry::new).unwrap_or_default();
     let summary = state.lists.summary(user, id, entry.as_ref()).await?.ok_or_else(not_found)?;
@@ -150,7 +155,8 @@ pub(crate) async fn show(
     Ok(Json(described.ok_or_else(not_found)?))
 }
 
-/// What the user's own list contributes to an entry of a response.
+/// The fields of a response entry that come from the user's own conversation list, rather than from
+/// the conversation.
 #[derive(Default)]
 struct OwnEntry {
     added_at: Timestamp,
@@ -166,7 +172,7 @@ impl OwnEntry {
     }
 }
 
-/// Parses the parameter `q`. A query without words, such as an emoji, is looked for as it is.
+/// Parses the parameter `q`. A query without words, such as an emoji, is matched literally.
 fn parse_name_search(query: &str) -> Result<Box<NameMatcher>, Problem> {
     if query.len() > NAME_BYTES_MAX {
         return Err(invalid_field("q", format!("must have at most {NAME_BYTES_MAX} bytes")));
@@ -178,7 +184,8 @@ fn parse_name_search(query: &str) -> Result<Box<NameMatcher>, Problem> {
 }
 
 impl ApiState {
-    /// Describes entries of the list of `user`, with the profiles that their rows show.
+    /// Builds the response entries for conversations in the list of `user`, including the profiles
+    /// that a client needs to display each one.
     async fn describe_entries(
         &self,
         user: &UserId,
@@ -211,7 +218,7 @@ impl ApiState {
     }
 }
 
-/// Returns the users whose names the row of a conversation shows to `user`.
+/// Returns the users whose names appear in this conversation's row of the list that `user` sees.
 fn shown_users(user: &UserId, summary: &ConversationSummary) -> BTreeSet<UserId> {
     let mut shown = BTreeSet::from_iter(summary.other_members.iter().flatten());
     if let ConversationKind::Direct { low, high } = &summary.view.head.kind {
@@ -232,8 +239,8 @@ fn parse_token(field: &str, text: &str) -> Result<ListToken, Problem> {
 
 /// Count your unread messages.
 ///
-/// The number for an app's badge. Muted conversations are left out, and those at the level `mentions` count
-/// only their mentions.
+/// This is the number to show on an app's badge. Muted conversations are left out. In conversations
+/// with the notification level `mentions`, only messages that mention you are counted.
 #[utoipa::path(
     get,
     path = "/v1/unread",
@@ -293,7 +300,8 @@ fn list_entry(
         summary;
     let head = &view.head;
     let cleared = view.members.get(user).and_then(|(member, _)| member.cleared);
-    // Clients count unread messages from `read` on, so it covers what is not news.
+    // Clients count every message after `read` as unread. So advance `read` past the messages that
+    // the user may not see, or that were sent before they joined.
     let progress = view.user_progress(user).at_least(view.news_after(user).unwrap_or_default());
     let (kind, peer, group_id, name) = match &head.kind {
         ConversationKind::Direct { low, high } => {

@@ -122,7 +122,7 @@ pub(crate) async fn create(
 
 /// Get a group that you belong to.
 ///
-/// Of a channel's members, it lists only the owners and admins.
+/// For a channel, the member list contains only the owners and admins.
 #[utoipa::path(
     get,
     path = "/v1/groups/{group}",
@@ -358,7 +358,8 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Returns the command for a request of `by`, and the response once it is applied.
+/// Parses an update requested by `by`. Returns the command, and the response to send once the
+/// command is applied.
 pub(crate) fn parse_update(
     group: &GroupId,
     by: UserId,
@@ -375,7 +376,8 @@ pub(crate) fn parse_update(
     Ok((command, UpdatedGroup { group_id, conversation_id, name, custom, permissions, tags }))
 }
 
-/// Returns who may post if the new group is a channel.
+/// Parses the fields `kind` and `posting` of a new group. Returns who may post if the group is a
+/// channel, or `None` for an ordinary group.
 pub(crate) fn parse_channel(
     kind: Option<GroupKind>,
     posting: Option<Posting>,
@@ -409,8 +411,11 @@ pub(crate) fn group_ids(group: &GroupId, id: ConversationId) -> GroupIds {
 }
 
 impl ApiState {
-    /// Checks that `caller` may add `members` to group `id` now, and returns those for whom it counts
-    /// against a limit. The application's backend is not limited.
+    /// Checks that `caller` may add `members` to group `id` now. Each user has a limit on how fast
+    /// others can add conversations to their list.
+    ///
+    /// Returns the members whose limit this addition counts against. The application's backend is
+    /// not limited.
     async fn check_group_rate(
         &self,
         id: ConversationId,
@@ -431,7 +436,8 @@ impl ApiState {
         Ok(UnsolicitedMembers { users, adder: Some(adder) })
     }
 
-    /// Reads a group for its member `user`, or without one for the backend.
+    /// Reads a group on behalf of the member `user`, or on behalf of the backend if `user` is
+    /// `None`.
     pub(crate) async fn read_group(
         &self,
         group: &GroupId,
@@ -471,7 +477,8 @@ impl ApiState {
         })
     }
 
-    /// Adds to a `banned` or `left_group` problem which of `users` it is about.
+    /// If the problem is `banned` or `left_group`, finds out which of `users` caused it and names
+    /// that user in the problem.
     pub(crate) async fn name_refused_member(
         &self,
         problem: Problem,
@@ -484,7 +491,7 @@ impl ApiState {
             ProblemCode::LeftGroup => "has left the group; send them an invitation instead",
             _ => return problem,
         };
-        // If a read fails, only the detail is less precise.
+        // A failed read is ignored. It only makes the problem's detail less precise.
         let read = ReadDepartures { id };
         let departures =
             read_keys(&self.shards, Recency::Linearizable, &read, users).await.unwrap_or_default();
@@ -525,7 +532,8 @@ impl ApiState {
             .map(|name| extract::parse_user_id("members", name))
             .collect::<Result<_, _>>()?;
         let mut missing: Vec<UserId> = members.iter().cloned().collect();
-        // Users are never removed, so only their absence needs a linearizable read.
+        // Try a cheaper read first. User records are never removed, so only a user who seems to be
+        // missing needs a linearizable read.
         for recency in [Recency::Monotonic, Recency::Linearizable] {
             missing = self.missing_users(recency, missing).await?;
         }

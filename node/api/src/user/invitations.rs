@@ -149,7 +149,8 @@ pub(crate) async fn accept(
     let invitation = state.verify_invitation(&request.token)?;
     let id = ConversationId::group(&invitation.group);
     if let Err(problem) = state.require_active_inviter(&invitation).await {
-        // A retry by a user who has already joined must still succeed.
+        // The inviter is no longer active. But if the caller has already joined, this request is a
+        // retry, and it must still succeed.
         state.history.catch_up(id, Consistency::Linearizable).await?;
         if !state.history.is_member(&caller.user, id).await? {
             return Err(problem.into());
@@ -214,7 +215,8 @@ impl ApiState {
         })
     }
 
-    /// Refuses the invitation of a suspended or deleted user, which the group's shard cannot check.
+    /// Fails if the user who created the invitation is suspended or deleted. This is checked here
+    /// because the group's shard cannot read that user's account.
     async fn require_active_inviter(&self, invitation: &Invitation) -> Result<(), Problem> {
         match self.current_account(&invitation.by).await?.map(|account| account.state) {
             Some(chat::AccountState::Active) => Ok(()),
@@ -278,7 +280,8 @@ impl Query for PreviewInvitation {
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let not_found = || Problem::from_code(ProblemCode::NoSuchConversation);
         let mut group = shard.conversation(self.id)?.ok_or_else(not_found)?;
-        // A channel is loaded without its ordinary members, who may invite if it is managed.
+        // Load the inviter's membership separately. A channel is loaded without its ordinary
+        // members, but in a managed channel an ordinary member may be allowed to invite.
         let inviter = shard.member(self.id, &self.inviter)?;
         group.members.extend(inviter.map(|member| (self.inviter.clone(), member)));
         let rows = PrefetchedRows {

@@ -55,8 +55,8 @@ pub(crate) async fn show(
 
 /// Create or replace your key backup.
 ///
-/// Has no effect if the backup already has this `keyId`. Another backup is replaced, and its
-/// entries are deleted, only if `replaces` is its `keyId`.
+/// Has no effect if your backup already has this `keyId`. To replace a backup with a different
+/// `keyId`, set `replaces` to that `keyId`. The old backup's entries are then deleted.
 #[utoipa::path(
     put,
     path = "/v1/users/me/key-backup",
@@ -95,7 +95,8 @@ pub(crate) async fn delete(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
 ) -> Result<StatusCode, ApiError> {
-    // The command names the key, so that a delayed attempt cannot delete a later backup.
+    // Read the backup first, so that the command can name its key id. If the command is delayed, it
+    // then cannot delete a backup that was created later.
     if let Some(backup) = read_backup(&state, &caller.user).await? {
         let command = KeyBackupCommand::Delete { key_id: backup.key_id };
         propose_to_key_backup(&state.router, &caller.user, command).await?;

@@ -1,8 +1,9 @@
 //! Makes the preview of a web page for a user who is about to send a link to it.
 //!
-//! A browser cannot read another site's page, so the node does that. The user chooses the address, so every
-//! request, including each redirect and the image, goes through the same client as webhooks do, which refuses
-//! private addresses. Nothing is stored or cached: a cache would tell one user what others have linked to.
+//! A browser cannot read another site's page, so the node fetches it. The user chooses the address,
+//! so every request, including each redirect and the image, uses the same HTTP client as webhooks.
+//! That client refuses private addresses. Nothing is stored or cached, because a cache would reveal
+//! to one user what others have linked to.
 
 mod metadata;
 
@@ -28,9 +29,9 @@ use crate::problems::ApiError;
 
 /// How much of a page is read. The tags that describe it are near its start.
 const PAGE_BYTES_MAX: usize = 1 << 20;
-/// A larger image is left out.
+/// The maximum size of a preview's image. If the image is larger, the preview has none.
 const IMAGE_BYTES_MAX: usize = 1 << 20;
-/// The time for the page and its image together, including redirects.
+/// The time allowed for fetching the page and its image together, including redirects.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const REDIRECTS_MAX: usize = 5;
 /// The most previews that one node makes at once. Each may hold a page and an image in memory.
@@ -90,7 +91,8 @@ impl LinkPreviewFetcher {
         Self { http, fetches: FairPool::new("link previews", FETCHES_MAX) }
     }
 
-    /// Returns the preview without its `url`. An image that cannot be fetched is left out.
+    /// Fetches the page and builds its preview, leaving the preview's `url` field for the caller to
+    /// set. An image that cannot be fetched is left out.
     async fn fetch_preview(&self, url: Url) -> Result<chat::LinkPreview, Problem> {
         let deadline = Instant::now() + FETCH_TIMEOUT;
         let (url, page) = self.fetch(url, "text/html", PAGE_BYTES_MAX, deadline).await?;
@@ -147,12 +149,14 @@ fn to_problem(error: Error) -> Problem {
             format!("the page may not be fetched: {error}"),
         )
         .with_field("url"),
-        // The details would describe the node's own network, such as its proxy.
+        // Omit the error's details, which would reveal information about the node's own network,
+        // such as its proxy.
         Error::Unreachable(_) | Error::Interrupted(_) => unreadable("it does not answer"),
     }
 }
 
-/// The site is at fault, not the cluster, so this is no error that a client should retry at another node.
+/// Builds the problem for a page that cannot be read. The site is at fault, not the cluster, so
+/// this uses a problem code that does not make the client retry on another node.
 fn unreadable(reason: &str) -> Problem {
     let detail =
         format!("the page cannot be read, because {reason}; send the link without a preview");

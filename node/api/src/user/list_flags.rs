@@ -25,8 +25,9 @@ use crate::proposals::require_accepted;
 
 /// Set a conversation's notification level.
 ///
-/// It decides which messages cause push notifications and count in `GET /v1/unread`. All of them are still
-/// delivered. If the level rises, only later messages cause notifications.
+/// The level decides which messages cause push notifications and count in `GET /v1/unread`. All
+/// messages are still delivered. If you raise the level, only messages sent afterwards cause
+/// notifications.
 #[utoipa::path(
     put,
     path = "/v1/conversations/{conversation}/notifications",
@@ -95,8 +96,9 @@ pub(crate) async fn unmark_unread(
 
 /// Delete a conversation for yourself.
 ///
-/// Hides the messages that it has now from your history, search, files and counts, for good. Your list leaves the
-/// conversation out until its next message. You stay a member. The others keep everything, and notice nothing.
+/// Permanently hides the conversation's current messages from your history, search, files and
+/// counts. The conversation is left out of your list until its next message. You stay a member. The
+/// other members keep all messages and notice nothing.
 #[utoipa::path(
     delete,
     path = "/v1/conversations/{conversation}/history",
@@ -242,7 +244,8 @@ fn parse_id(id: &str) -> Result<ConversationId, Problem> {
 }
 
 impl ApiState {
-    /// Proposes a command that changes the caller's own member row.
+    /// Proposes a command that changes the row that the conversation stores for the caller as a
+    /// member.
     async fn update_member(
         &self,
         id: ConversationId,
@@ -292,7 +295,8 @@ impl ApiState {
         .await
     }
 
-    /// Applies the command that `command` builds from the conversation and its last seq.
+    /// Changes the entry of a conversation in the user's own list. The closure `command` builds the
+    /// command to propose from the conversation's id and its last seq.
     async fn update_entry(
         &self,
         user: &UserId,
@@ -304,7 +308,8 @@ impl ApiState {
         let command = command(id, visible.last_seq);
         let mut outcome = self.propose_to_user(user, &command).await?.outcome;
         if outcome == Outcome::Refused(Refusal::NoSuchConversation) {
-            // A member can learn of a conversation before it is on their list.
+            // The list entry may be missing, because a member can learn of a conversation before it
+            // is added to their list.
             let to = match &*visible.kind {
                 ConversationKind::Group { group, .. } => ListTarget::Group(group.clone()),
                 ConversationKind::Direct { low, high } => {

@@ -25,7 +25,7 @@ const LIMIT_MAX: u32 = 1000;
 
 /// List a group's members.
 ///
-/// In a channel, owners and admins only.
+/// In a channel, only owners and admins can list the members.
 #[utoipa::path(
     get,
     path = "/v1/groups/{group}/members",
@@ -55,7 +55,8 @@ pub(crate) async fn list(
 }
 
 impl ApiState {
-    /// Reads a page of members for `user`, or without one for the backend.
+    /// Reads a page of members on behalf of `user`, or on behalf of the backend if `user` is
+    /// `None`.
     pub(crate) async fn member_page(
         &self,
         group: &str,
@@ -99,7 +100,8 @@ impl Query for ReadMemberPage {
         self.id.slot()
     }
 
-    /// Checks access last, so that a removed caller sees nobody who joined after the removal.
+    /// Reads the page and then checks the caller's access. In this order, a caller who is removed
+    /// during the read cannot see members who joined after the removal.
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let head = shard.head(self.id)?.filter(|head| !head.deleted);
         let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
@@ -108,7 +110,8 @@ impl Query for ReadMemberPage {
             let check = |user| {
                 require_permission(shard, user, self.id, chat::Permission::ListMembers).map(drop)
             };
-            // A caller without access must not cause a read of a page either.
+            // Also check access before reading, so that a caller without access cannot make the
+            // node read a page.
             self.user.iter().try_for_each(check)?;
             let rows = shard.channel_members(self.id, after, self.limit)?;
             self.user.iter().try_for_each(check)?;

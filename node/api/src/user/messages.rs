@@ -30,8 +30,8 @@ const _: () = assert!(LIMIT_MAX == 100 && LIMIT_DEFAULT == 50, "update `LimitQue
 /// List the messages exchanged with a user or in a group.
 ///
 /// Returns messages in ascending order of sequence. Without a cursor, starts at the first message
-/// that the caller can see. A page of large messages has fewer than `limit`; only a null cursor means
-/// the end.
+/// that the caller can see. If the messages are large, a page may have fewer than `limit` of them.
+/// You have reached the end only when the returned cursor is null.
 #[utoipa::path(
     get,
     path = "/messages/{name}",
@@ -125,7 +125,7 @@ async fn history_response(
         bytes_max: PAGE_BYTES_MAX,
     };
     let (page, statuses) = state.history.page_with_statuses(user, &query).await?;
-    // A page has the cursor of each direction in which it was requested.
+    // The response has a cursor only for the directions that the request asked for.
     let has_after = !matches!(query.position, PagePosition::Before(_));
     let has_before = !matches!(query.position, PagePosition::After(_));
     Ok(Json(HistoryPage {
@@ -201,7 +201,7 @@ pub(crate) async fn show(
 }
 
 impl ApiState {
-    /// Reads a message and its whole trail for `user`.
+    /// Reads a message and all of its changes (its trail) for `user`.
     pub(crate) async fn read_message(
         &self,
         user: &UserId,
@@ -219,14 +219,15 @@ impl ApiState {
 pub(crate) struct StoredMessage {
     message: Message,
     patch: Option<MessagePatch>,
-    /// The conversation's view for all members, or for a channel's owners and admins.
+    /// The conversation's view, including all members. For a channel, it includes only the owners
+    /// and admins.
     conversation: ConversationView,
     /// The changes to the message, in order.
     pub(crate) trail: Vec<Change>,
 }
 
-/// Reads a message that `user` may read, and its changes. The limit on edits keeps those below
-/// 5 MiB.
+/// Reads a message that `user` may read, and its changes. The limit on edits keeps the changes of
+/// one message below 5 MiB in total.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadMessage {
     user: UserId,
@@ -283,7 +284,8 @@ pub(crate) fn parse_limit(query: &LimitQuery) -> Result<u32, Problem> {
     }
 }
 
-/// Returns the requested consistency. `consistency=at_least` is linearizable without a sequence.
+/// Returns the requested consistency. If the request has `consistency=at_least` but gives no
+/// sequence number, the read is linearizable.
 pub(crate) fn parse_consistency(query: &ConsistencyQuery) -> Consistency {
     match (query.consistency, query.at_least) {
         (Some(ReadConsistency::Local), _) => Consistency::Local,

@@ -24,8 +24,8 @@ use crate::problems::ApiError;
 
 /// Pin a message.
 ///
-/// Needs the capability `pin`. Every member who can see the message sees the pin. A conversation has at most 50, and a
-/// pin ends when its message is deleted or expires.
+/// Needs the capability `pin`. Every member who can see the message sees the pin. A conversation
+/// can have at most 50 pinned messages. A pin is removed when its message is deleted or expires.
 #[utoipa::path(
     put,
     path = "/v1/messages/{id}/pin",
@@ -61,7 +61,7 @@ pub(crate) async fn pin(
 
 /// Unpin a message.
 ///
-/// Needs the capability `pin`, whoever has pinned it.
+/// Needs the capability `pin`. It does not matter who pinned the message.
 #[utoipa::path(
     delete,
     path = "/v1/messages/{id}/pin",
@@ -96,7 +96,7 @@ pub(crate) async fn unpin(
 
 /// List the pinned messages of a conversation.
 ///
-/// Leaves out those that the caller cannot see in its history.
+/// Leaves out pinned messages that the caller cannot see in the conversation's history.
 #[utoipa::path(
     get,
     path = "/v1/conversations/{conversation}/pins",
@@ -119,7 +119,8 @@ pub(crate) async fn list(
 ) -> Result<Json<PinPage>, ApiError> {
     let id: ConversationId = id.parse().map_err(|error| invalid_field("conversationId", error))?;
     let (user, consistency) = (&caller.user, parse_consistency(&consistency));
-    // Nothing can be pinned yet, and a node of version 0.2 would not know the query.
+    // Below feature level 3, no message can be pinned yet. Skip the query, which a node of version
+    // 0.2 would not recognize.
     if state.cluster.level() < cluster_config::FeatureLevel::THIRD {
         let visible = state.history.visible_history(user, id, consistency).await?;
         visible.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
@@ -144,7 +145,7 @@ pub(crate) struct ReadPins {
 /// The output of [`ReadPins`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PinnedMessages {
-    /// The newest ones that fit into a page, in ascending order.
+    /// The newest pinned messages that fit into a page, in ascending order.
     page: HistoryPage,
     statuses: DeliveryStatuses,
     /// The `before` of the next page, if there is one.
@@ -170,7 +171,7 @@ impl Query for ReadPins {
         let mut next = None;
         for seq in pins.range(..self.before).rev().filter(|seq| visible.contains(**seq)) {
             let mut found = shard.messages(self.id, MessageRange::single(*seq))?;
-            // It may have been deleted since the head was read.
+            // A pinned message may have been deleted since the conversation's head was read.
             found.retain(chat::Message::has_content);
             let patches = visible.patches(shard, &found)?;
             if !found.iter().all(|message| size.try_add(message_bytes(message, patches.get(seq)))) {

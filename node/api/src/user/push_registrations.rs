@@ -58,7 +58,8 @@ pub(crate) async fn add(
     let pushes = state.shards.push_registrations(&caller.user).await?;
     let existing = pushes.iter().find(|(_, push)| is_same(push)).map(|(id, _)| *id);
     let push = existing.unwrap_or_else(|| PushId(state.entropy.next_u64().max(1)));
-    // Also if it exists: this replica may not know yet that another user has taken the address.
+    // Register even if this replica shows that the registration exists already. Another user may
+    // have taken over the address, and the replica may not have applied that yet.
     Box::pin(state.push_addresses().register(&caller.user, push, device, target.clone())).await?;
     Ok((StatusCode::CREATED, Json(created_response(push, &target))))
 }
@@ -155,7 +156,7 @@ pub(crate) async fn replay(
 }
 
 fn parse_push_id(text: &str) -> Result<PushId, Problem> {
-    // A malformed id is reported like an unknown one.
+    // A malformed id gets the same error as an unknown one.
     text.parse().map_err(|_| Problem::from_code(ProblemCode::NoSuchRegistration))
 }
 

@@ -21,9 +21,11 @@ use crate::caller::Caller;
 use crate::extract::{ApiQuery, PathParam, invalid_field};
 use crate::problems::{self, ApiError};
 
-/// Counted in characters, so that the limit does not depend on the script.
+/// The maximum length of a query. It is counted in characters rather than bytes, so that the limit
+/// is the same in every writing system.
 const QUERY_CHARS_MAX: usize = 256;
-/// Retry delay suggested to the client when no replica of its conversation can be searched.
+/// The retry delay that is suggested to the client when no replica of the requested conversation
+/// can be searched.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Search all your conversations.
@@ -136,7 +138,8 @@ impl ApiState {
         self.search.as_ref().ok_or_else(not_found)
     }
 
-    /// Searches `conversations`, after reading with `recency` what `user` may see of them.
+    /// Searches `conversations` and returns one page of results. It first reads which of their
+    /// messages `user` may see; `recency` says how up to date that read must be.
     async fn search_page(
         &self,
         user: &UserId,

@@ -153,8 +153,8 @@ pub(crate) async fn send_partial(
 
 /// Withdraw an unfinished message.
 ///
-/// Connected members get a `partial` with an empty text, and remove what they have shown. A reader may
-/// call it too, with the writer's `messageId`: that asks the writer to stop.
+/// Connected members get a `partial` with an empty text, and remove the text that they have shown.
+/// A reader may also call this endpoint, with the writer's `messageId`, to ask the writer to stop.
 #[utoipa::path(
     delete,
     path = "/v1/messages/partial",
@@ -190,7 +190,8 @@ async fn broadcast_partial(
         MessageId::parse(&request.message_id).map_err(|error| invalid_field("messageId", error))?;
     state.charge_send(&caller)?;
     proto::text::check_graphemes("messageText", &request.message_text)?;
-    // A writer who has just been blocked, or has lost the permission to post, can still withdraw.
+    // An empty text withdraws the partial message. That needs no permission, so a writer who has
+    // just been blocked, or has lost the permission to post, can still withdraw it.
     let has_text = !request.message_text.is_empty();
     let required = if has_text { Permission::Post.into() } else { Permissions::NONE };
     let head = state.pipeline.authorize(conversation, &caller.user, required).await?;
@@ -267,7 +268,8 @@ pub(crate) async fn mark_read(
 }
 
 impl ApiState {
-    /// Charges a message to its user's send rate limit. An API key has a limit of its own.
+    /// Charges a message to its user's send rate limit. A message sent with an API key is not
+    /// charged here, because the key has a rate limit of its own.
     fn charge_send(&self, caller: &Identity) -> Result<(), Problem> {
         if !caller.is_backend() {
             self.limits.send_bucket(&caller.user).take(Instant::now())?;
@@ -275,7 +277,8 @@ impl ApiState {
         Ok(())
     }
 
-    /// Proposes an admitted message. `permits` holds its slot, which a failure frees by dropping it.
+    /// Proposes a message that admission control has accepted. `permits` holds the message's
+    /// admission slot. On a failure, `permits` is dropped, which frees the slot.
     async fn propose_message(
         &self,
         mut proposal: Proposal,

@@ -146,7 +146,7 @@ pub(crate) async fn revoke(
     let command = UserCommand::EndSession { device };
     let proposed = state.propose_to_user(&caller.user, &command).await?;
     match proposed.outcome {
-        // The first attempt ended it, and its response was lost.
+        // The first attempt already ended the session, but its response was lost.
         Outcome::Refused(Refusal::NoSuchDevice) if proposed.retried => {}
         outcome => require_accepted(&outcome)?,
     }

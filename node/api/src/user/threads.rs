@@ -22,8 +22,8 @@ use crate::problems::ApiError;
 
 /// List a thread.
 ///
-/// Returns the message itself, with `replyCount`, and then those whose `threadId` it is, in ascending
-/// order. Deleted replies are left out.
+/// Returns the message itself, with `replyCount`, followed by the messages that have it as their
+/// `threadId`, in ascending order. Deleted replies are left out.
 #[utoipa::path(
     get,
     path = "/v1/messages/{id}/replies",
@@ -97,7 +97,8 @@ impl Query for ReadThread {
         let CanonicalId { conversation: id, seq: root } = self.root;
         let not_found = || Problem::new(ProblemCode::NotFound, "no such message");
         let visible = history::visible_history(shard, &self.user, id)?.ok_or_else(not_found)?;
-        // Replies are listed even if the first message has expired, or precedes the user's join.
+        // Replies are listed even if the thread's first message has expired, or was sent before the
+        // user joined.
         let hidden_up_to = Seq(visible.visible_from.0.saturating_sub(1));
         if !(visible.expired.0..=visible.last_seq).contains(&root)
             && shard.replies(id, root, hidden_up_to, 1)?.is_empty()
@@ -114,7 +115,8 @@ impl Query for ReadThread {
         seqs.retain(|seq| visible.contains(*seq));
         let mut page = visible.empty_page();
         let mut size = PageSize::new(PAGE_BYTES_MAX);
-        // The cursor also passes messages that have expired since `seqs` was read.
+        // The cursor also advances past messages that have expired since `seqs` was read, although
+        // they are not on the page.
         let mut last_read = None;
         for seq in seqs.iter().take(self.limit) {
             let found = shard.messages(id, MessageRange::single(*seq))?;

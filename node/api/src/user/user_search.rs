@@ -1,8 +1,8 @@
 //! The endpoint with which users find each other.
 //!
-//! A whole id is looked up directly. With the cluster setting `user_search`, a bounded scan of
-//! every shard also finds the ids whose start or display name matches. The candidates are then read
-//! linearizably, so that no suspension, deletion or block is missed.
+//! A complete id is looked up directly. If the cluster setting `user_search` is on, a bounded scan
+//! of every shard also finds users by the start of their id or by their display name. The
+//! candidates are then read linearizably, so that no suspension, deletion or block is missed.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -31,9 +31,11 @@ use crate::problems::ApiError;
 
 const LIMIT_DEFAULT: u32 = 20;
 const LIMIT_MAX: u32 = 50;
-/// Most matches that a scan keeps. It exceeds [`LIMIT_MAX`], because some may have blocked the caller.
+/// The maximum number of matches that a scan keeps. It exceeds [`LIMIT_MAX`], because some of the
+/// matching users may have blocked the caller and are then left out.
 const CANDIDATES_MAX: usize = 100;
-/// A scan reads as many accounts of a shard as the shard has slots, 16,384 in all, but at least this
+/// A scan normally reads at most as many accounts from a shard as the shard has slots, which is
+/// 16,384 over all shards. For a shard with fewer slots than this constant, it reads up to this
 /// many.
 const ACCOUNTS_PER_SHARD_MIN: usize = 64;
 /// Slots that one query scans.
@@ -59,7 +61,8 @@ pub(crate) async fn find(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
     ApiQuery(request): ApiQuery<FindUsersQuery>,
-    // After `request`, which reports a malformed query string, and has only the first `id`.
+    // The raw parameters are needed because `request` has only the first `id`. This extractor comes
+    // after `request`, so that `request` is the one that reports a malformed query string.
     axum::extract::Query(parameters): axum::extract::Query<Vec<(String, String)>>,
 ) -> Result<Json<FoundUsers>, ApiError> {
     let text = match (&request.query, &request.id) {
@@ -128,7 +131,8 @@ impl NamePattern {
         Self { id_prefix: text.to_ascii_lowercase(), words: name_prefixes(text) }
     }
 
-    /// Returns whether the id starts with the query, or each of its words starts one of the name.
+    /// Returns whether the id starts with the query, or every word of the query is a prefix of some
+    /// word of the display name.
     fn matches(&self, id: &UserId, display_name: &str) -> bool {
         if id.as_str().to_ascii_lowercase().starts_with(&self.id_prefix) {
             return true;
@@ -137,18 +141,18 @@ impl NamePattern {
     }
 }
 
-/// The users who may match, and what the search left out.
+/// The users who may match the query, and whether the search was incomplete.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Candidates {
     ids: BTreeSet<UserId>,
-    /// A shard has more accounts than a scan reads.
+    /// Set if a shard has more accounts than the scan read.
     is_truncated: bool,
-    /// A shard could not be read.
+    /// Set if a shard could not be read.
     unavailable: bool,
 }
 
 impl Candidates {
-    /// Adds a match, and keeps the [`CANDIDATES_MAX`] least ids.
+    /// Adds a match, and keeps only the [`CANDIDATES_MAX`] lowest ids.
     fn add(&mut self, id: UserId) {
         self.ids.insert(id);
         if self.ids.len() > CANDIDATES_MAX {
@@ -175,8 +179,8 @@ impl Candidates {
         Ok(())
     }
 
-    /// Returns the profiles of the candidates who are active and have not blocked `caller`, in the
-    /// order of their ids. Leaves out a candidate for whom either is unknown.
+    /// Returns the profiles of the candidates who are active and have not blocked `caller`, in id
+    /// order. A candidate is left out if their account or their block state cannot be read.
     async fn visible_profiles(
         &mut self,
         shards: &Shards,
@@ -262,7 +266,7 @@ pub(crate) struct ScanAccounts {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ScannedAccounts {
     found: Candidates,
-    /// The slot after this step.
+    /// The first slot that this step did not scan.
     end: u16,
     /// How many accounts later steps may read.
     accounts_left: usize,

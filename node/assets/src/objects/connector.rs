@@ -12,8 +12,8 @@ use transport::outgoing::{self, PooledClient};
 
 use super::ObjectStoreError;
 
-/// Creates HTTP clients for a store and for its credential provider. Instance role credentials are
-/// served over plain HTTP.
+/// Creates HTTP clients for a store and for its credential provider. A client may have to allow
+/// plain HTTP, because the credentials of a cloud instance's role are served that way.
 #[derive(Debug)]
 pub(super) struct TransportConnector(PooledClient);
 

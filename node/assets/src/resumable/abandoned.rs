@@ -1,8 +1,9 @@
 //! Discards the unfinished uploads that have expired or whose owner was deleted.
 //!
-//! Nothing replicated says which node stores an upload, so a user's deletion tells all nodes. It does
-//! not wait for one that is down: each node also checks its own uploads when it starts, and then once
-//! per sweep round.
+//! The replicated state does not record which node stores an upload, so when a user is deleted, all
+//! nodes are asked to discard the user's uploads. The deletion does not wait for a node that is
+//! down. Instead, each node also checks its own uploads when it starts, and then once per sweep
+//! round.
 
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ impl PeerRequest for DiscardUpload {
     type Response = Result<(), Problem>;
 }
 
-/// Logs a disk error of the sweep, whose next round tries again.
+/// Logs a disk error that occurred during the sweep. The next sweep round tries again.
 fn skip_unreadable<T: Default>(error: store::StoreError) -> T {
     tracing::warn!(%error, "cannot check unfinished uploads, so those of deleted users may remain");
     T::default()
@@ -54,7 +55,8 @@ impl AssetService {
             for node in self.deps.cluster.other_nodes() {
                 requests.push(self.deps.peers.request(node, &request, DISCARD_TIMEOUT));
             }
-            // A node that fails finds the upload in its next sweep.
+            // Failures are ignored. A node that did not discard the upload finds it in its next
+            // sweep.
             join_all(requests).await;
         }
         self.remove_unfinished(id, owner).await?;
@@ -62,7 +64,7 @@ impl AssetService {
         Ok(())
     }
 
-    /// Handles other nodes' requests to discard an upload from now on.
+    /// Registers the handler for other nodes' requests to discard an upload.
     pub(crate) fn serve_discards(&self, handlers: &RpcHandlers) {
         let assets = self.downgrade();
         handlers.register(move |_from, DiscardUpload { id, owner }: DiscardUpload| {
@@ -74,7 +76,8 @@ impl AssetService {
         });
     }
 
-    /// Closes and removes the files of an upload, after the step that is in progress.
+    /// Waits for the upload's current step to finish, if there is one, and then closes and removes
+    /// the upload's files.
     async fn remove_unfinished(&self, id: AssetId, owner: &UserId) -> Result<(), Problem> {
         let session = self.session_entry(id, owner)?;
         let mut session = session.lock().await;
@@ -91,7 +94,8 @@ impl AssetService {
                 let ids = self.deps.local.list_uploads(dir).await.unwrap_or_else(skip_unreadable);
                 unchecked.extend(self.sweep_uploads(ids).await);
             }
-            // A node that has just started cannot read the shards yet.
+            // Retry the uploads that could not be checked. This is needed right after the node has
+            // started, when it cannot read the shards yet.
             while !unchecked.is_empty() && Instant::now() < next_round {
                 sleep(RETRY_DELAY).await;
                 unchecked = self.sweep_uploads(unchecked).await;
@@ -100,7 +104,8 @@ impl AssetService {
         }
     }
 
-    /// Returns those of `ids` that could not be checked.
+    /// Checks the uploads `ids` and discards the abandoned ones. Returns the ids that could not be
+    /// checked.
     pub(crate) async fn sweep_uploads(&self, ids: Vec<AssetId>) -> Vec<AssetId> {
         let mut unchecked = Vec::new();
         for id in ids {
@@ -124,14 +129,16 @@ impl AssetService {
         let session = self.session_entry(id, &upload.owner)?;
         let mut session = session.lock().await;
         *session = None;
-        // It may have become an asset whose record not every replica has applied yet.
+        // The upload may have become an asset whose record some replicas have not applied yet, so
+        // use a linearizable read.
         if self.current_record(id).await?.is_none() {
             self.discard(id, &upload.owner).await;
         }
         Ok(())
     }
 
-    /// Returns whether `user` is deleted. That is final, so only `false` can be stale.
+    /// Returns whether `user` is deleted. A deletion is permanent, so `true` is always correct, but
+    /// `false` may be stale.
     pub(crate) async fn is_deleted_user(&self, user: &UserId) -> Result<bool, Problem> {
         let account = self.deps.shards.user(user).await?;
         Ok(account.is_some_and(|account| account.state == AccountState::Deleted))

@@ -15,7 +15,8 @@ use super::{UploadProgress, UploadStep};
 
 /// Retry delay suggested to the client when the upload's node does not respond.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// Timeout for a forwarded upload step. The last step replicates the whole asset.
+/// Timeout for a forwarded upload step. It is long because the last step replicates the whole
+/// asset.
 const UPLOAD_STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A step that `user` requested, for the node that holds the partial data.
@@ -50,7 +51,8 @@ impl AssetService {
         let request = ForwardedStep { id, user: user.clone(), step };
         match self.deps.peers.request(NodeId(node), &request, UPLOAD_STEP_TIMEOUT).await {
             Ok(result) => result,
-            // An upload that has become an asset no longer needs that node.
+            // The node that stores the upload is unreachable. But if the upload has already become
+            // an asset, this node can answer from the asset's record.
             Err(PeerError::Unreachable) => match self.finished_progress(user, id).await {
                 Err(problem) if problem.code == ProblemCode::NotFound => Err(node_unreachable()),
                 result => result,
@@ -63,7 +65,7 @@ impl AssetService {
         }
     }
 
-    /// Handles the steps that peers forward from now on.
+    /// Registers the handler for the steps that peers forward to this node.
     pub(crate) fn serve_forwarded_steps(&self, handlers: &RpcHandlers) {
         let assets = self.downgrade();
         handlers.register(move |_from, ForwardedStep { id, user, step }: ForwardedStep| {

@@ -150,7 +150,7 @@ async fn recipient_has_access_only_while_a_message_references_the_asset() {
 async fn message_with_stale_grant_is_refused_and_its_retry_accepted() {
     let fixture = Fixture::new();
     let asset = fixture.upload().await;
-    // This is for the first message, so the conversation does not exist yet.
+    // This grant is for the first message, so the conversation does not exist yet.
     let early = fixture.grant(asset).await;
     fixture.advance_past_ttl();
     fixture.assets.revoke_all().await;
@@ -173,8 +173,9 @@ async fn message_committed_just_before_the_epoch_rises_keeps_its_grant() {
     let grant_epoch = fixture.grant(referenced).await;
     fixture.grant(unreferenced).await;
     fixture.advance_past_ttl();
-    // The round's first command raises the grant epoch. The message commits right before it, so the first
-    // lookup misses it.
+    // The revocation round looks for references, and then proposes a command that raises the grant
+    // epoch. Commit the message between these two steps, so that the round's first lookup misses
+    // it.
     let message = Box::new(fixture.message("m1", referenced, grant_epoch));
     fixture.fake.faults.lock().push_back(InjectedFault::AppliedLate(conversation(), message));
     fixture.assets.revoke_all().await;

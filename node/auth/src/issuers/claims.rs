@@ -1,4 +1,5 @@
-//! Reads who a verified token is for. Providers differ in which claims they use for that.
+//! Reads the claims of a verified token, such as which user it is for. Providers differ in which
+//! claims they use for that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,13 +15,13 @@ use super::error::{IssuerError, Quoted};
 use crate::display_name;
 use crate::tokens::CLOCK_SKEW_MAX;
 
-/// The claims in which providers say what kind of token it is: Keycloak, Glewlwyd, Simple JWT,
-/// Cognito and Casdoor, in this order.
+/// The claims in which providers state the type of a token. In order, they are used by Keycloak,
+/// Glewlwyd, Simple JWT, Cognito and Casdoor.
 const TYPE_CLAIMS: [&str; 5] = ["typ", "type", "token_type", "token_use", "tokenType"];
-/// The values of those claims that mark a token as not for signing in.
+/// The values of `TYPE_CLAIMS` that mark a token as not meant for signing in.
 const OTHER_TYPES: [&str; 5] = ["refresh", "refresh_token", "refresh-token", "offline", "logout"];
-/// The claims that stand in for a missing `name`, best first. `email` is not among them, because
-/// other users would see it.
+/// The claims that are used as the display name if `name` is missing, in order of preference.
+/// `email` is not among them, because other users would see the address.
 const USERNAME_CLAIMS: [&str; 4] =
     ["nickname", "preferred_username", "cognito:username", "username"];
 
@@ -99,9 +100,10 @@ impl Claims {
         Ok(Times { issued_at, expires_at: timestamp(expires) })
     }
 
-    /// Returns the user id in the claim `name`.
+    /// Returns the user id from the claim whose name is `name`.
     pub(super) fn user(&self, name: &str) -> Result<UserId, IssuerError> {
-        // Anyone can enter another person's address at a provider that does not check it.
+        // An email address must be verified. If the provider does not verify addresses, anyone can
+        // enter another person's.
         let verified = self.get("email_verified");
         if name == "email" && (verified == false || verified == "false") {
             return Err(IssuerError::bad_claim(
@@ -111,7 +113,8 @@ impl Claims {
         }
         let text = match self.get(name) {
             Value::String(text) => text.clone(),
-            // RFC 7519 requires a string in `sub`. Other claims often hold a database's row id.
+            // RFC 7519 requires `sub` to be a string. Other claims may be numbers, because they
+            // often hold a database's row id.
             Value::Number(number) if name != "sub" && number.is_u64() => number.to_string(),
             _ => return Err(IssuerError::bad_claim(name, "must hold the user id as a string")),
         };
@@ -135,14 +138,17 @@ impl Claims {
         let text = |claim| self.get(claim).as_str().unwrap_or_default();
         let issued_at = times.issued_at.unwrap_or(times.expires_at);
         let full_name = format!("{} {}", text("given_name"), text("family_name"));
-        // A provider may put the real name only into its ID tokens. The newer of two claims wins, so
-        // a user name is made to look far older than any real name, or the two would take turns.
+        // A provider may put the real name only into its ID tokens, and just a username into its
+        // other tokens. The more recently issued name wins, so the display name would alternate
+        // between the two. To prevent that, give a username an issue time far older than that of
+        // any real name.
         let long_ago = Timestamp(issued_at.0 / 1000);
         let real_names = [text("name"), &full_name].map(|name| (name, issued_at));
         let usernames = USERNAME_CLAIMS.map(|claim| (text(claim), long_ago));
         real_names.into_iter().chain(usernames).find_map(|(name, issued_at)| {
             let mut name = display_name::normalize(name);
-            // The user cannot shorten the claim, so a long name must not lock them out.
+            // Truncate a long name instead of refusing the token. The user cannot shorten the
+            // claim, and would otherwise be locked out.
             name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
             (!name.is_empty()).then_some(IssuerName { name, issued_at })
         })

@@ -1,7 +1,8 @@
-//! Why an issuer's token is refused, in words that tell a developer what to change.
+//! The reasons for refusing an issuer's token, with messages that tell a developer what to change.
 //!
-//! The caller sees these texts. They quote the token, which the caller has anyway, and the
-//! configuration only if the token's signature is valid or it all but names the issuer.
+//! The caller sees these messages. They may quote the token, which the caller has anyway. They
+//! quote the configuration only if the token's signature is valid, or if its issuer is spelled
+//! almost like a configured one.
 
 use std::fmt;
 
@@ -88,7 +89,7 @@ pub enum IssuerError {
     BadClaim {
         /// The claim's name.
         claim: String,
-        /// What is wrong, as the rest of the sentence.
+        /// What is wrong with the claim, phrased to follow its name in the error message.
         reason: String,
     },
 }
@@ -98,8 +99,10 @@ impl IssuerError {
         Self::BadClaim { claim: claim.to_owned(), reason: reason.to_string() }
     }
 
-    /// Returns whether newer keys might verify the token. A new key looks like a bad signature if it
-    /// has no `kid`, or that of its predecessor.
+    /// Returns whether fetching the issuer's keys again might make the token verify.
+    ///
+    /// This includes a bad signature. A token that is signed with a new key fails that way if the
+    /// new key has no `kid`, or has the same `kid` as the key that it replaces.
     pub(super) fn may_lack_key(&self) -> bool {
         matches!(
             self,
@@ -112,7 +115,8 @@ impl From<IssuerError> for Problem {
     fn from(error: IssuerError) -> Self {
         let problem = Self::new(ProblemCode::Unauthenticated, error.to_string());
         match error {
-            // Retryable rather than 401, which would make the client sign in again or sign out.
+            // Return a retryable error. A 401 response would make the client sign in again or sign
+            // out.
             IssuerError::NoKeys => Self::new(ProblemCode::Unavailable, error.to_string())
                 .with_retry_after(std::time::Duration::from_secs(1)),
             IssuerError::UnknownIssuer(_)
@@ -126,7 +130,8 @@ impl From<IssuerError> for Problem {
     }
 }
 
-/// A value from a token as JSON, cut short and in ASCII, so that it is safe in a log line.
+/// A value from a token, formatted as JSON for an error message. It is truncated and limited to
+/// ASCII, so that it is safe in a log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Quoted(String);
 

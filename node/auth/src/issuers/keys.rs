@@ -15,19 +15,22 @@ use serde::Deserialize;
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, X509Certificate};
 use x509_parser::public_key::{PublicKey, RSAPublicKey};
 
-/// Most keys per issuer. A token without a `kid` is tried against all keys of its algorithm.
+/// The maximum number of keys per issuer. It bounds the work for a token without a `kid`, which is
+/// tried against all keys of its algorithm.
 pub(super) const KEYS_MAX: usize = 32;
 /// Sizes of an RSA modulus. The minimum is from RFC 7518, section 3.3, and the maximum from `ring`.
 const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
-/// SubjectPublicKeyInfo (RFC 8410) before the 32 bytes of an Ed25519 key.
+/// The bytes that precede the 32 bytes of an Ed25519 key in a SubjectPublicKeyInfo (RFC 8410).
 const SPKI_ED25519: [u8; 12] =
     [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
-/// SubjectPublicKeyInfo (RFC 5480) before the 65 bytes of an uncompressed P-256 point.
+/// The bytes that precede the 65 bytes of an uncompressed P-256 point in a SubjectPublicKeyInfo
+/// (RFC 5480).
 const SPKI_P256: [u8; 26] = [
     0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a,
     0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
 ];
-/// SubjectPublicKeyInfo (RFC 5480) before the 97 bytes of an uncompressed P-384 point.
+/// The bytes that precede the 97 bytes of an uncompressed P-384 point in a SubjectPublicKeyInfo
+/// (RFC 5480).
 const SPKI_P384: [u8; 23] = [
     0x30, 0x76, 0x30, 0x10, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x05, 0x2b,
     0x81, 0x04, 0x00, 0x22, 0x03, 0x62, 0x00,
@@ -37,7 +40,8 @@ const UNSUPPORTED_TYPE: &str = "unsupported key type; use RSA, P-256, P-384 or E
 pub(super) struct IssuerKey {
     /// The `kid`, if the key has one.
     pub(super) id: Option<String>,
-    /// The algorithms that it verifies. There are several only for an RSA key that names none.
+    /// The algorithms that this key can verify. There is more than one only for an RSA key that
+    /// does not specify its algorithm.
     pub(super) algorithms: Vec<Algorithm>,
     pub(super) key: DecodingKey,
 }
@@ -53,8 +57,10 @@ pub(super) fn parse_algorithm(name: &str) -> Option<Algorithm> {
     name.parse().ok().filter(|_| !name.starts_with("HS"))
 }
 
-/// Returns what an RSA key that names no algorithm verifies. By default that is PKCS #1 v1.5 with any
-/// hash: such a signature contains the hash's name, so one cannot pass for another.
+/// Returns the algorithms allowed for an RSA key that does not specify one.
+///
+/// The default is PKCS #1 v1.5 with any hash. That is safe because such a signature contains the
+/// name of its hash, so it cannot be mistaken for a signature with another hash.
 fn rsa_algorithms(configured: Option<RsaAlgorithm>) -> &'static [Algorithm] {
     match configured {
         None => &[Algorithm::RS256, Algorithm::RS384, Algorithm::RS512],
@@ -200,7 +206,8 @@ fn parse_pem(text: &str, rsa: &[Algorithm]) -> Result<Vec<IssuerKey>, String> {
             let (_, parsed) = X509Certificate::from_der(der).map_err(|_| "invalid certificate")?;
             Ok(vec![parse_spki(parsed.public_key().raw, rsa)?])
         }
-        // They may be a chain, whose CAs must not be able to sign tokens.
+        // Several certificates may be a chain. Accepting all of them would let the chain's CAs sign
+        // tokens.
         _ => Err("contains several certificates; list the signing keys instead, as printed by \
                   `openssl x509 -pubkey -noout`"
             .to_owned()),

@@ -21,13 +21,15 @@ use super::keys::{self, IssuerKey};
 /// Largest accepted key file or response.
 const KEYS_BYTES_MAX: usize = 1 << 20;
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Issuers publish a key for longer than this before they use it.
+/// How often a key URL is polled. This is often enough, because issuers publish a new key more than
+/// this long before they start to sign with it.
 const URL_POLL_INTERVAL: Duration = Duration::from_secs(300);
 /// Poll interval after a failed fetch.
 const URL_RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// Minimum time between fetches triggered by a token that no key verifies.
 const MISS_FETCH_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a request waits for a fetch in flight, and again for its own fetch.
+/// How long a request waits for another request's fetch to finish. The same timeout then applies to
+/// its own fetch.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Fetches key sets over HTTP.
@@ -77,7 +79,8 @@ struct ProviderMetadata {
 pub(super) struct KeyUrl {
     config: IssuerConfig,
     fetcher: Arc<dyn KeyFetcher>,
-    /// Time of the last fetch triggered by a token. Locked during that fetch.
+    /// The time of the last fetch that was triggered by a token that no key verified. The lock is
+    /// held while such a fetch runs.
     last_miss_fetch: Mutex<Option<Instant>>,
 }
 

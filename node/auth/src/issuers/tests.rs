@@ -55,8 +55,8 @@ fn configured(keys: &str, config: IssuerConfig) -> Issuers {
     Issuers(Arc::new([trusted]))
 }
 
-/// A key server with a scripted response that counts its requests. It hangs until a response is
-/// set.
+/// A fake key server that counts its requests and returns a scripted response. It hangs until a
+/// response is set.
 #[derive(Default)]
 struct FakeKeyServer {
     response: Mutex<Option<Result<String, String>>>,
@@ -351,7 +351,8 @@ fn ecdsa_is_accepted_from_a_set_and_from_pem() {
     }
 }
 
-/// Verifies the claims of a provider's token, with `changes`, as an issuer with the settings `extra`.
+/// Applies `changes` to the claims of a provider's token, and verifies the result with an issuer
+/// that has the settings `extra`.
 fn verify_as(
     extra: &Value,
     changes: &Value,
@@ -461,7 +462,8 @@ fn a_token_keeps_a_connection_open_until_it_expires() {
     assert_eq!(lifetime(json!(1e18)), LIFETIME_MAX);
 }
 
-/// Returns a form of one RSA public key, or a token that OpenSSL signed with its private half.
+/// Returns a sample by name: either one RSA public key in one of several formats, or a token that
+/// OpenSSL signed with the matching private key.
 fn rsa_sample(name: &str) -> Value {
     let sample: Value = serde_json::from_str(include_str!("rsa_sample.json")).expect("valid JSON");
     sample[name].clone()
@@ -560,7 +562,8 @@ fn an_unusable_key_is_skipped_and_explained_if_no_other_is_left() {
     }
 }
 
-/// A provider at `https://id.example/a` with this metadata. Every other URL has a key set.
+/// A fake provider at `https://id.example/a` that serves this metadata. Every other URL returns a
+/// key set.
 struct FakeProvider(Value);
 
 impl KeyFetcher for FakeProvider {

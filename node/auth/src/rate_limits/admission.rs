@@ -1,15 +1,17 @@
-//! Admission control for messages: a node that is short of capacity refuses those of the senders
-//! with the most messages in flight (decision 0067).
+//! Admission control for messages. When a node is short of capacity, it refuses messages from the
+//! senders that have the most messages in flight (decision 0067).
 //!
-//! **When.** As in CoDel (RFC 8289), a queue is *standing* if no message gets through it quickly for
-//! a whole interval. The queueing delay of a message is its latency minus the lowest latency that
-//! the node has seen, so a distant quorum or a slow disk does not count. The node then limits the
-//! messages in flight to what it completes in that lowest latency plus the target delay (Little's
-//! law).
+//! **When.** As in CoDel (RFC 8289), a queue is *standing* if, for a whole interval, every message
+//! is delayed by more than a target delay. The queueing delay of a message is its latency minus the
+//! lowest latency that the node has seen, so a distant quorum or a slow disk does not count. When
+//! the queue is standing, the node limits the number of messages in flight. It sets the limit to
+//! the number of messages that it can complete in a period as long as that lowest latency plus the
+//! target delay (Little's law).
 //!
-//! **Who.** Each message in flight holds a permit. A sender may hold as many as are still free (the
-//! dynamic threshold of Choudhury and Hahne), or an equal share if that is more. The heaviest
-//! sender reaches that first, and one with nothing in flight never does.
+//! **Who.** Each message in flight holds a permit. A sender may hold as many permits as are still
+//! free (the dynamic threshold of Choudhury and Hahne), or an equal share of the limit if that is
+//! more. The heaviest sender reaches this threshold first, and a sender with nothing in flight
+//! never does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,17 +26,21 @@ use super::KEYS_MAX;
 
 /// How long every message must exceed the target delay before the node lowers its limit.
 const STANDING_QUEUE_DURATION_MIN: Duration = Duration::from_millis(200);
-/// With fewer messages in flight, a high latency has another cause than this node's senders.
+/// A queue counts as standing only with at least this many messages in flight. With fewer, a high
+/// latency is not caused by this node's senders.
 const STANDING_QUEUE_LENGTH_MIN: usize = 256;
-/// The lowest limit. No message is refused with at most [`STANDING_QUEUE_LENGTH_MIN`] in flight.
+/// The limit is never lowered below this value. As a result, no message is refused while at most
+/// [`STANDING_QUEUE_LENGTH_MIN`] are in flight.
 const LIMIT_MIN: usize = 2 * STANDING_QUEUE_LENGTH_MIN;
 /// The limit of a node without a standing queue.
 const LIMIT_MAX: usize = 16_384;
-/// With this many messages in flight, even a sender that has none is refused. Bounds memory.
+/// With this many messages in flight on the node, even a sender that has none in flight is refused.
+/// This bounds the node's memory use.
 const IN_FLIGHT_MAX: usize = 2 * LIMIT_MAX;
-/// A lowered limit grows linearly and has doubled after this time, unless the delay returns.
+/// After the limit has been lowered, it grows linearly at a rate that doubles it in this time. If
+/// the queue becomes standing again, the limit is lowered again.
 const LIMIT_GROWTH_TIME: Duration = Duration::from_secs(2);
-/// A lowered limit ends after this long without a standing queue.
+/// After this long without a standing queue, a lowered limit returns to `LIMIT_MAX`.
 const LIMIT_LIFETIME: Duration = Duration::from_secs(5);
 /// The retry delay suggested to a refused sender. It is shorter than the default target delay, so
 /// the queue does not run empty while senders wait.
@@ -52,10 +58,14 @@ struct NodeLoad {
     in_flight: usize,
     /// The number of senders that have messages in flight.
     active_senders: usize,
-    /// The lowest latency since the node started. It never rises: a node that measured it again
-    /// would take the queue of other nodes' messages for the normal latency, and add its own.
+    /// The lowest latency since the node started.
+    ///
+    /// It is never raised. If the node measured it afresh under load, it would mistake the delay
+    /// caused by other nodes' queued messages for the normal latency, and add a queue of its own on
+    /// top.
     base_latency: Duration,
-    /// Since when every message has exceeded the target delay, and how many have completed since.
+    /// The start of the current period in which every message has exceeded the target delay, and
+    /// the number of messages completed in that period.
     slow_period: Option<(Instant, u32)>,
     /// When a standing queue last lowered the limit, and to what.
     lowered_limit: Option<(Instant, usize)>,
@@ -77,8 +87,10 @@ impl NodeLoad {
     fn admits(&self, now: Instant, held: usize) -> bool {
         let limit = self.limit(now);
         let free = limit.saturating_sub(self.in_flight);
-        // Just after the limit was lowered nothing is free, and only the equal share tells light
-        // senders from heavy ones. It cannot use up the permits that are kept for first messages.
+        // Just after the limit was lowered, no permits are free, so the `held <= free` rule would
+        // treat light and heavy senders alike. A sender is therefore also admitted if it is within
+        // its equal share of the limit. That applies only while fewer than `LIMIT_MAX` messages are
+        // in flight. The permits beyond that are reserved for senders with nothing in flight.
         let is_within_share =
             self.in_flight < LIMIT_MAX && held <= limit / (self.active_senders + 1);
         self.in_flight < IN_FLIGHT_MAX && (held <= free || is_within_share)
@@ -104,7 +116,8 @@ impl NodeLoad {
             self.slow_period = Some((since, completed + 1));
             return;
         }
-        // The queue never ran empty, so the rate of completions is the capacity.
+        // The queue was never empty during this period, so the rate of completions equals the
+        // node's capacity.
         let limit = f64::from(completed) * target_latency.div_duration_f64(elapsed);
         self.lowered_limit = Some((now, (limit as usize).clamp(LIMIT_MIN, LIMIT_MAX)));
         self.slow_period = Some((now, 1));
@@ -142,7 +155,8 @@ impl Admission {
 /// The permits of the messages that one connection or request has in flight. Dropping it frees them.
 pub struct SendPermits {
     load: Arc<Mutex<NodeLoad>>,
-    /// Shared with the sender's other connections and requests. Changed only while `load` is locked.
+    /// The number of messages that the sender has in flight, across all of its connections and
+    /// requests. It is changed only while `load` is locked.
     sender_in_flight: Arc<AtomicUsize>,
     held: usize,
 }
@@ -163,8 +177,8 @@ impl SendPermits {
         true
     }
 
-    /// Frees the permit of an answered message. `latency` is `None` unless a shard has applied the
-    /// message, because the time to a failure says nothing about capacity.
+    /// Frees the permit of an answered message. Pass `latency` only if a shard has applied the
+    /// message, because the time that a failure took says nothing about the node's capacity.
     pub fn release(&mut self, now: Instant, latency: Option<Duration>) {
         self.held = self.held.checked_sub(1).expect("only an admitted message is released");
         let mut load = self.load.lock();
@@ -265,7 +279,8 @@ mod tests {
         node.complete(1000, None);
         for _ in 0..10 {
             node.complete(150, SLOW);
-            // A message to another shard.
+            // One message completes quickly, as if it had gone to another shard. That keeps the
+            // queue from counting as standing.
             node.complete(1, Some(MS));
         }
         assert_eq!(node.limit(), LIMIT_MAX);

@@ -1,10 +1,12 @@
-//! Limits on wrong passwords at one account (decision 0048).
+//! Limits the number of wrong passwords that can be tried for one account (decision 0048).
 //!
-//! Each address, and each session, waits longer and longer after its own failures. In addition,
-//! all addresses that have not signed in to the account share one allowance, which bounds an
-//! attacker with many addresses. Known addresses and sessions do not draw on it, so the attacker
-//! cannot lock the owner out. An attempt counts when it begins, so that concurrent attempts cannot
-//! bypass the limit. Whether the account exists makes no difference.
+//! Each address, and each session, must wait longer and longer after its own failures. In addition,
+//! all addresses that have not signed in to the account share one allowance of attempts, which
+//! limits an attacker who has many addresses. Known addresses and sessions do not use that
+//! allowance, so the attacker cannot lock the owner out.
+//!
+//! An attempt counts as soon as it begins, so that concurrent attempts cannot bypass the limit. The
+//! limits are the same whether or not the account exists.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -17,20 +19,24 @@ use tokio::time::Instant;
 
 use super::{KEYS_MAX, RateLimitError};
 
-/// Attempts before the first delay: enough for all of a user's devices at once, each with a typo or
-/// two.
+/// The number of attempts that are allowed before the first delay. It is enough for all of a user's
+/// devices to sign in at once, each with a typo or two.
 const FREE_ATTEMPTS: u32 = 30;
 /// The first delay; each further attempt doubles it.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-/// Caps the delay at about a minute, which leaves an attacker on the order of a thousand attempts a
-/// day.
+/// How often the delay doubles at most. This caps it at about a minute, which leaves an attacker on
+/// the order of a thousand attempts a day.
 const DOUBLINGS_MAX: u32 = 6;
-/// A source's attempts are forgotten after this long without another one.
+/// The attempts of an address or session are forgotten after this long without another attempt.
 const FORGET_AFTER: Duration = Duration::from_secs(15 * 60);
-/// Wrong passwords that all unknown addresses together may try at one account at once. One address
-/// alone is throttled before it uses this up, so a single attacker cannot delay other clients.
+/// The number of wrong passwords that all unknown addresses together may try for one account in a
+/// burst.
+///
+/// A single address is throttled by its own backoff before it uses up this allowance, so a single
+/// attacker cannot delay other clients.
 const ACCOUNT_BURST: u32 = 40;
-/// How often that allowance gains one attempt: 5,760 a day.
+/// The allowance that unknown addresses share for an account gains one attempt at this interval,
+/// which is 5,760 attempts a day.
 const ACCOUNT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How the source of a password attempt relates to the account.
@@ -38,14 +44,14 @@ const ACCOUNT_INTERVAL: Duration = Duration::from_secs(15);
 pub enum AttemptOrigin {
     /// An address that is not among those of the account's latest sign-ins.
     UnknownAddress,
-    /// An address that is among them.
+    /// An address that is among those of the account's latest sign-ins.
     KnownAddress,
-    /// An open session of the account, which confirms the password.
+    /// An open session of the account, whose user is asked to confirm the password.
     Session(DeviceId),
 }
 
-/// What an account records of the address of a sign-in. It differs from account to account, so
-/// that the records do not show who shares an address.
+/// Returns the digest that an account stores for the address of a sign-in. The same address has a
+/// different digest for each account, so the records do not show who shares an address.
 pub fn address_digest(user: &UserId, address: Option<IpAddr>) -> AddressDigest {
     let address = address.map(|address| address.to_string()).unwrap_or_default();
     let digest = digest(&SHA256, format!("{user} {address}").as_bytes());
@@ -53,7 +59,7 @@ pub fn address_digest(user: &UserId, address: Option<IpAddr>) -> AddressDigest {
     AddressDigest(u64::from_be_bytes(*first))
 }
 
-/// What consecutive failures are counted for.
+/// The key under which consecutive failures are counted.
 #[derive(PartialEq, Eq, Hash)]
 enum BackoffKey {
     Address(Option<IpAddr>),
@@ -80,7 +86,8 @@ pub(super) struct PasswordAttempts(Mutex<AttemptCounts>);
 
 struct AttemptCounts {
     by_source: LruCache<(UserId, BackoffKey), BackoffState>,
-    /// When the allowance of an account's unknown addresses is full again (GCRA).
+    /// For each account, the time at which the allowance shared by unknown addresses is full again
+    /// (as in the generic cell rate algorithm, GCRA).
     full_at: LruCache<UserId, Instant>,
 }
 
@@ -94,8 +101,8 @@ impl Default for PasswordAttempts {
 }
 
 impl PasswordAttempts {
-    /// Counts one attempt. A refused attempt is not counted, and adds no entry that could evict
-    /// another.
+    /// Counts one attempt, or refuses it. A refused attempt is not counted. It also adds no entry
+    /// to the caches, so refused attempts cannot evict the counts of others.
     pub(super) fn begin(
         &self,
         now: Instant,
@@ -177,7 +184,8 @@ impl AttemptCounts {
         Ok(())
     }
 
-    /// Returns to that allowance what an attempt from `origin` took from it.
+    /// Returns an attempt to the allowance that unknown addresses share for `user`, if an attempt
+    /// from `origin` takes from that allowance.
     fn refund(&mut self, now: Instant, user: &UserId, origin: AttemptOrigin) {
         if origin == AttemptOrigin::UnknownAddress
             && let Some(full_at) = self.full_at.pop(user)

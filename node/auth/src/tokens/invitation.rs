@@ -7,7 +7,8 @@ use chat::{ChangeNumber, GroupId, Timestamp, UserId};
 
 use super::{TokenError, TokenService};
 
-/// Maximum lifetime. Invitations cannot be listed, so a forgotten link must expire.
+/// The maximum lifetime of an invitation. Invitations cannot be listed, so nobody could find and
+/// revoke a forgotten one. It must expire by itself.
 pub const INVITATION_TTL_SECONDS_MAX: u64 = 30 * 24 * 60 * 60;
 /// Prefix of every signed payload.
 const DOMAIN: &str = "synod/invitation/1:";
@@ -21,8 +22,8 @@ pub struct Invitation {
     pub by: UserId,
     /// When it stops being accepted.
     pub expires_at: Timestamp,
-    /// The group's latest change at creation. The invitation does not admit a user who was removed
-    /// by a later one.
+    /// The number of the group's latest change when the invitation was created. The invitation does
+    /// not admit a user who was removed by a later change.
     pub change: ChangeNumber,
 }
 

@@ -73,8 +73,8 @@ mod tests {
         let [(2, Some(second)), (3, Some(third)), (9, None)] = &key_expiries(&keys)[..] else {
             panic!("{:?}", key_expiries(&keys));
         };
-        // A key signs until its successor is active, so its last token is an invitation from that
-        // moment.
+        // A key signs until its successor becomes active. So the last of its tokens to expire is an
+        // invitation signed at that moment.
         let last = add_duration(SigningSeed::from_key(&keys[2]).active_from.0, TOKEN_LIFETIME_MAX);
         assert!(*second > last && second.0 < last.0 + DAY_MS, "{second:?}");
         assert_eq!(third.0 - second.0, 6 * DAY_MS);

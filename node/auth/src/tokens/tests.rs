@@ -174,7 +174,8 @@ fn lagging_node_reports_newer_key_rather_than_invalid_token() {
         (behind.verify(NOW, &token), behind.verify_invitation(NOW, &invited))
     };
     assert_eq!(verify_signed_by(42), (Err(TokenError::NewerKey), Err(TokenError::NewerKey)));
-    // A retired key, an older key, and a key of another cluster, whose ids start at a random value.
+    // These are the ids of a retired key, of an even older key, and of another cluster's key. Each
+    // cluster starts its key ids at a random value.
     for id in [41, 39, 4_000_000] {
         assert_eq!(
             verify_signed_by(id),

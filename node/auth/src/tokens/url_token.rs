@@ -1,9 +1,11 @@
 //! Tokens that are short enough for a URL, signed with the access token keys.
 //!
 //! A token is a payload and its signature, each in base64url, joined by a dot. The payload is the
-//! key id and the token's fields, separated by spaces. The signed text starts with a domain prefix
-//! that differs for each kind of token and contains `/`, which a JWT's signed text never does. No
-//! kind of token is therefore valid as another.
+//! key id and the token's fields, separated by spaces.
+//!
+//! The signed text starts with a domain prefix that differs for each kind of token. The prefix
+//! contains `/`, which the signed text of a JWT never does. So a token of one kind is never valid
+//! as a token of another kind, or as an access token.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -12,7 +14,8 @@ use chat::Timestamp;
 use super::{TokenError, TokenService};
 use crate::jwt;
 
-/// Longest token that is parsed. The longest ids need fewer than 900 characters.
+/// The maximum length of a token that is parsed. A token with the longest possible ids has fewer
+/// than 900 characters.
 const TOKEN_BYTES_MAX: usize = 1024;
 
 impl TokenService {

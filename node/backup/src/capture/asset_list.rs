@@ -1,8 +1,11 @@
 //! Updates the previous backup's asset list, and reuses the data chunks that it names. All calls
 //! block on the disk.
 //!
-//! The list and the asset records have the same keys, so this is a merge join and neither is fully
-//! in memory. Every change erases the former entry, so no asset is in two layers.
+//! The list and the asset records have the same keys, so they are compared with a merge join, and
+//! neither is held in memory in full.
+//!
+//! The list is stored in layers, each of which holds changes to the layers before it. Every change
+//! to an asset also erases the asset's previous entry, so no asset appears in two layers.
 
 use chat::{Asset, AssetId};
 use proto::backup::{
@@ -21,9 +24,10 @@ const STEP_RECORDS: usize = 1024;
 
 /// The result of a step through the asset records.
 pub(super) enum Step {
-    /// This asset's data is not stored.
+    /// This asset's data is not in the backup directory yet, and must be copied.
     Copy(AssetId, Box<Asset>),
-    /// All assets of this step are stored, and more may follow.
+    /// The data of all assets of this step is in the backup directory already. More records may
+    /// follow.
     Reused,
 }
 
@@ -57,8 +61,10 @@ impl AssetListBuilder {
         })
     }
 
-    /// Returns the next of the asset `records` whose data is not stored. The caller must
-    /// [add](Self::add) it. Stops after [`STEP_RECORDS`], and returns `None` at the end.
+    /// Returns the next asset in `records` whose data is not in the backup directory yet. The
+    /// caller must [add](Self::add) it.
+    ///
+    /// One call compares at most [`STEP_RECORDS`] records. Returns `None` when no records are left.
     pub(super) fn next_to_copy(
         &mut self,
         records: &mut MergedLayers,
@@ -74,7 +80,8 @@ impl AssetListBuilder {
         Ok(Some(Step::Reused))
     }
 
-    /// Keeps an asset's entry if all its chunks are there. Assets are immutable.
+    /// Keeps an asset's entry from the previous list if all its chunks still exist. Assets are
+    /// immutable, so the chunks cannot be out of date.
     fn reuse(&mut self, key: &[u8], asset: &Asset) -> Result<bool, Error> {
         self.remove_while(|listed| listed < key)?;
         let Some((_, value)) = self.unmatched.take_if(|(listed, _)| listed == key) else {
@@ -94,7 +101,8 @@ impl AssetListBuilder {
         Ok(true)
     }
 
-    /// Adds or replaces an entry. An asset `is_missing` if it should have had data.
+    /// Adds or replaces an entry. Set `is_missing` if the asset should have data but none could be
+    /// copied.
     pub(super) fn add(&mut self, stored: &StoredAsset, is_missing: bool) -> Result<(), Error> {
         self.section.count += 1;
         self.section.bytes += stored.size;
@@ -103,7 +111,8 @@ impl AssetListBuilder {
         self.update.write(RowChange { key: keys::asset(stored.asset), value }, true)
     }
 
-    /// Removes the next entries, which belong to deleted assets.
+    /// Removes the next entries of the previous list for as long as `is_deleted` says that their
+    /// assets have been deleted.
     fn remove_while(&mut self, is_deleted: impl Fn(&[u8]) -> bool) -> Result<(), Error> {
         while let Some((key, _)) = self.unmatched.take_if(|(key, _)| is_deleted(key)) {
             self.update.write(RowChange { key, value: None }, true)?;
@@ -136,7 +145,8 @@ mod tests {
         Chunk::AssetData(vec![number; 5].into())
     }
 
-    /// Publishes the only backup, which has these assets. Returns the ones that it had to copy.
+    /// Publishes a backup with the assets `numbers`, and keeps no other backup. Returns the assets
+    /// whose data it had to copy.
     fn back_up(repo: &BackupRepository, numbers: &[u8]) -> Vec<u8> {
         let asset = Asset {
             owner: UserId::parse("anna").expect("valid"),

@@ -1,13 +1,17 @@
-//! Captures one log archive segment: the entries appended to all shards since the previous segment,
-//! the data of the assets they created, and from group 0 the cluster config and the new audit records.
+//! Captures one log archive segment.
 //!
-//! The segment's end is chosen in the same order in which a backup reads, so no writes are stopped:
-//! first every shard's index for conversations, then every shard's index for users and assets, then
-//! group 0. Everything up to that end therefore has the targets of its references, whatever the
-//! leaders' clocks say.
+//! A segment holds the entries appended to all shards since the previous segment, and the data of
+//! the assets that they created. From group 0, it holds the cluster config and the new audit
+//! records.
 //!
-//! No segment ends while a shard is being split. A split entry is thus in the first segment that
-//! has the new group, and the new group's entries follow its parent's.
+//! A segment must end at a consistent point without stopping writes. Its end indexes are therefore
+//! chosen in the same order in which a backup reads: first every shard's index for conversations,
+//! then every shard's index for users and assets, then group 0. If the segment includes a
+//! reference, such as a member of a conversation, it then also includes the target, such as the
+//! member's account. This does not depend on the leaders' clocks.
+//!
+//! No segment ends while a shard is being split. The log entry of a split is thus in the first
+//! segment that has the new group, and the new group's entries come after its parent's.
 
 use std::collections::BTreeMap;
 
@@ -32,11 +36,13 @@ use crate::archive::ArchiveSegment;
 use crate::replicas::AppliedPosition;
 use crate::repository::{BackupRepository, PacedRepository};
 
-/// A chunk is written once this many bytes of entries are buffered. The last read can add as much
-/// again, or one large entry.
+/// A chunk is written once this many bytes of entries are buffered. Entries are read in batches, so
+/// a chunk can be up to twice this size, or exceed it by one large entry.
 const CHUNK_BYTES: usize = 1 << 20;
-/// A segment repeats the audit records from this long before the previous one started, because a
-/// record has the time of another node's clock, and commits some time later.
+/// A segment also includes the audit records from this long before the previous segment started.
+///
+/// The overlap is needed because a record's timestamp comes from another node's clock, and the
+/// record commits some time after that timestamp.
 const AUDIT_OVERLAP_MS: u64 = 60_000;
 
 /// Collects log entries into chunks.
@@ -56,7 +62,8 @@ impl BackupCapture {
     /// manifest, which the caller must publish.
     ///
     /// If there is no previous segment, or the logs no longer reach back to it, the segment starts
-    /// a new series. That series is replayable from the next backup on.
+    /// a new series. That series cannot be replayed on top of any existing backup, only on top of
+    /// the next one.
     pub(crate) async fn capture_segment(
         &self,
         repo: &BackupRepository,
@@ -114,8 +121,9 @@ impl BackupCapture {
         try_join_all(reads).await
     }
 
-    /// Copies each group's entries between the `previous` segment's end and the new one. Returns
-    /// `false` if some are no longer available, which makes the copied ones useless.
+    /// Copies each group's entries between the end of the `previous` segment and the end of the new
+    /// one. Returns `false` if some entries are no longer available. The copied ones are then
+    /// useless.
     async fn copy_entries(
         &self,
         previous: &Manifest,
@@ -177,7 +185,8 @@ impl EntryWriter {
         let bytes_before = self.bytes;
         for (index, payload) in (first..).zip(payloads) {
             let payload = payload.unwrap_or_default();
-            // Entries without commands fill a chunk too.
+            // Count a minimum size for each entry, so that entries without commands also fill up a
+            // chunk.
             self.bytes += payload.len().max(size_of::<ArchivedEntry>());
             let scanned = self.scan_entry(index, payload.clone());
             scanned.map_err(|error| {
@@ -210,7 +219,8 @@ impl EntryWriter {
         Ok(())
     }
 
-    /// Gives up on the entries because some are missing.
+    /// Returns the result for a segment from which entries are missing. The entries collected so
+    /// far are useless, so the assets that they created are dropped too.
     fn into_gap(mut self) -> (bool, Self) {
         self.assets.clear();
         (false, self)

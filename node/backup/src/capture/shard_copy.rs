@@ -1,8 +1,12 @@
-//! Copies the rows of one shard, as changes to what is stored already.
+//! Copies the rows of one shard into a backup, as changes to the rows that the backup directory
+//! already has.
 //!
-//! The first pass brings all rows of the previous backup up to date. The second pass reads what has
-//! changed since the first, and keeps only the users and assets. A replica that cannot list changes
-//! resets everything and sends all rows, so a full copy takes the same path.
+//! The rows come from a view, which is a consistent snapshot that a replica opens and the backup
+//! reads page by page. The first pass brings all rows of the previous backup up to date. The second
+//! pass reads what has changed since the first, and keeps only the users and assets.
+//!
+//! If a replica cannot list its changes, it sends one change that deletes all existing rows,
+//! followed by all its rows. A full copy therefore uses the same code path as an incremental one.
 
 use std::ops::Range;
 
@@ -18,24 +22,29 @@ use crate::layers::{Compaction, LayerUpdate, Layers, MergedLayers};
 use crate::replicas::{AppliedPosition, ShardView};
 use crate::repository::{BackupRepository, PacedRepository};
 
-/// How many views of one shard are started before the backup fails, if each is lost midway.
+/// If a view of a shard is lost midway, the copy starts again with a new one. The backup fails
+/// after this many views of one shard.
 const VIEW_ATTEMPTS_MAX: u32 = 4;
-/// How many of them are requested from the replica that can list the changes.
+/// How many of the attempts to read a shard go to the preferred replica. That is the replica that
+/// can list the changes since the state that the backup directory has.
 const PREFERRED_ATTEMPTS_MAX: u32 = 2;
-/// Bytes of rows that are added to a checksum between two pauses.
+/// The checksum of the stored rows is computed in steps of this many bytes, with a pause after
+/// each.
 const CHECKSUM_STEP_BYTES: usize = 1 << 20;
 
-/// Selects what a view returns.
+/// A request for a view of a shard. It selects which rows the view returns.
 pub(crate) struct ViewRequest {
     pub(crate) group: GroupId,
     pub(crate) slots: Range<u16>,
     pub(crate) pass: Pass,
-    /// The state that is stored already.
+    /// The checkpoint that the backup directory already has. The view returns the changes since
+    /// then, if it can.
     pub(crate) since: Option<SourceCheckpoint>,
 }
 
 impl ViewRequest {
-    /// Returns the engine's name for `since`. No other node's tables descend from it.
+    /// Returns the table engine's id for the checkpoint `since`. The id is meaningful only on the
+    /// node that made the checkpoint, because only that node's tables continue from it.
     pub(crate) fn since_id(&self) -> Option<CheckpointId> {
         self.since.map(|it| CheckpointId { incarnation: it.incarnation, generation: it.generation })
     }
@@ -44,7 +53,8 @@ impl ViewRequest {
 /// Opens views of shards.
 pub(crate) trait ShardViews: Sync {
     /// Opens a view that includes everything acknowledged before the call, if possible on the
-    /// `preferred` node. Fails if no replica answers, or the shard has other slots.
+    /// `preferred` node. Fails if no replica answers, or if the shard's slots differ from the
+    /// requested ones.
     fn open_view(
         &self,
         request: &ViewRequest,
@@ -128,7 +138,7 @@ pub(super) async fn copy_shard(
 ) -> Result<GroupSection, Error> {
     let mut request = ViewRequest { group, slots: slots.clone(), pass: Pass::All, since: None };
     let mut base = Parts::default();
-    // After a split, both halves continue from the shard that they were part of.
+    // After a split, both new shards use the previous backup of the original shard as their base.
     let has_slots = |it: &&GroupSection| it.first_slot <= slots.start && slots.end <= it.end_slot;
     let section = previous.and_then(|previous| previous.groups.iter().find(has_slots));
     if let Some(section) = section
@@ -146,7 +156,9 @@ pub(super) async fn copy_shard(
         }
     }
     let mut copied = copy_with_retries(views, paced, &request, base).await?;
-    // A full merge reads most of the shard anyway, so the cost of the comparison is amortised too.
+    // Verify the checksum only when the backup's layers are due to be merged into one. Verifying
+    // reads the whole shard, but such a merge reads most of it anyway. So the cost of verifying is
+    // spread over many backups, just like the cost of the merge.
     let is_full_merge = Compaction::new(&paced.repo, copied.layers.conversations.clone()).is_full();
     if request.since.is_some() && is_full_merge && !matches_checksum(paced, &copied).await? {
         tracing::error!(
@@ -171,7 +183,7 @@ pub(super) async fn copy_shard(
     Ok(GroupSection { rows: copied.summary.rows, shard: Some(rows), ..section })
 }
 
-/// Returns whether the stored rows add up to those of the replica.
+/// Returns whether the checksum of the stored rows equals the checksum of the replica's rows.
 async fn matches_checksum(paced: &mut PacedRepository, copied: &CopiedView) -> Result<bool, Error> {
     let mut total = RowSummary::default();
     for layers in [&copied.layers.conversations, &copied.layers.accounts, &copied.layers.assets] {
@@ -225,7 +237,8 @@ pub(super) async fn refresh_users(
     Ok(())
 }
 
-/// Returns the key ranges that `previous` may have rows in, but the requested shard has not.
+/// Returns the key ranges in which `previous` may have rows, but which do not belong to the
+/// requested shard.
 fn foreign_ranges(previous: &GroupSection, request: &ViewRequest) -> Vec<Range<Bytes>> {
     let mut ranges = vec![
         keys::slot_range(0, request.slots.start),
@@ -252,8 +265,11 @@ fn load_base(
     })
 }
 
-/// Applies a view to `base`. If the view is lost, starts again with a later one, which keeps the
-/// read order of the backup.
+/// Reads a view of the shard and applies its changes to `base`. If the view is lost midway, starts
+/// again with a new view.
+///
+/// The new view is at a later point in the log. That is safe, because it does not change the order
+/// in which the backup reads.
 async fn copy_with_retries(
     views: &impl ShardViews,
     paced: &mut PacedRepository,
@@ -299,7 +315,8 @@ async fn copy_view(
     Ok(CopiedView { layers, position, source, summary: end.summary })
 }
 
-/// Merges the layers that are due for it if the disk has room, and writes the indexes.
+/// Merges the layers that are due to be merged, and writes the layers' indexes. If the disk has no
+/// space for the merge, the layers are saved unmerged.
 pub(super) async fn compact_and_save(
     paced: &mut PacedRepository,
     layers: Layers,

@@ -12,12 +12,13 @@ use crate::Error;
 use crate::chunker::RowChunker;
 use crate::repository::BackupRepository;
 
-/// A layer is merged with all newer ones unless it has more than this many times their size.
+/// A layer is merged with all newer layers, unless it is more than this many times as large as
+/// those layers together.
 const SIZE_RATIO: u64 = 2;
 /// Bytes of rows that one step of a compaction merges.
 const STEP_BYTES: usize = 1 << 20;
 
-/// Applies changes to layers. They must arrive in ascending key order.
+/// Applies changes to layers. The changes must arrive in ascending key order.
 pub(crate) struct LayerUpdate {
     older: Vec<LayerEraser>,
     added: LayerWriter,
@@ -33,17 +34,19 @@ impl LayerUpdate {
         Self { older: layers.0.into_iter().map(eraser).collect(), added: LayerWriter::new(repo) }
     }
 
-    /// Removes the earlier rows in `range` from the chunks. Rows in that range may be written next.
+    /// Removes the existing rows in `range` from the chunks. New rows in that range may be written
+    /// afterwards.
     pub(crate) fn erase(&mut self, range: &KeyRange) -> Result<(), Error> {
         self.older.iter_mut().try_for_each(|layer| layer.erase(range))
     }
 
-    /// Writes or deletes a row. If that `erases` its earlier values, they leave the chunks.
+    /// Writes or deletes a row. If `erases` is set, the row's earlier values are also removed from
+    /// the chunks.
     pub(crate) fn write(&mut self, row: RowChange, erases: bool) -> Result<(), Error> {
         if erases {
             self.erase(&KeyRange::new(row.key.clone(), [&row.key[..], &[0]].concat()))?;
             if row.value.is_none() {
-                // Nothing is left for a tombstone to hide.
+                // The earlier values were just erased, so no tombstone is needed.
                 return Ok(());
             }
         }
@@ -84,7 +87,7 @@ impl Compaction {
         Self { kept: layers, input, output: LayerWriter::new(repo) }
     }
 
-    /// Returns whether no layer is left out of the merge.
+    /// Returns whether this compaction merges all layers into one.
     pub(crate) fn is_full(&self) -> bool {
         self.kept.0.is_empty()
     }
@@ -142,7 +145,8 @@ impl LayerWriter {
     }
 
     fn write(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
-        // Copies, because a key may be a slice of a whole chunk, which it would keep in memory.
+        // Copy the keys. A key may be a slice of a whole chunk's buffer, and would keep that buffer
+        // in memory.
         let first_key = Bytes::copy_from_slice(&entries[0].0);
         let last_key = Bytes::copy_from_slice(&entries[entries.len() - 1].0);
         let chunk = self.repo.put(&Chunk::Changes(entries))?.into();
@@ -156,15 +160,16 @@ impl LayerWriter {
     }
 }
 
-/// Removes ascending key ranges from one layer. It reads only the chunks that a range covers in
-/// part, and rewrites only those that lose an entry.
+/// Removes key ranges, given in ascending order, from one layer. It reads only the chunks that a
+/// range partly covers, and rewrites only those that lose an entry.
 struct LayerEraser {
     output: LayerWriter,
     open: Option<OpenChunk>,
     unvisited: VecDeque<IndexEntry>,
 }
 
-/// A chunk that the next range may affect too.
+/// A chunk from which entries are being erased. It stays in memory because the next range may
+/// affect it too.
 struct OpenChunk {
     stored: IndexEntry,
     entries: Vec<Entry>,

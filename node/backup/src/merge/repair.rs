@@ -1,9 +1,10 @@
-//! Repairs the references between merged shards of different ages.
+//! Repairs the references between merged shards, whose copies are from different points in time.
 //!
-//! In a backup, users are never older than the conversations that refer to them. After a merge
+//! In a backup, user rows are never older than the conversations that refer to them. After a merge
 //! they can be, so this pass adds the accounts and list entries that are missing. The check that
-//! follows every restore then handles the opposite case. The pass also adds the asset grants that
-//! messages rely on, and collects the data of assets from the survivors.
+//! follows every restore then handles user rows that are newer than the conversations. The pass
+//! also adds the asset grants that messages rely on, and collects the data of assets from the
+//! survivors.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,7 @@ use crate::rebuild::asset_holders;
 /// Bytes of an asset that are copied at once.
 const COPY_BYTES: u64 = 1 << 20;
 
-/// What a merge changed because the shards are of different ages.
+/// What a merge changed to reconcile shards that were copied at different points in time.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct MergeRepairs {
     /// The members of conversations whose accounts were lost. Each now has a suspended account
@@ -38,8 +39,9 @@ pub struct MergeRepairs {
     pub list_entries: u64,
     /// The number of assets that were granted again to a conversation that references them.
     pub grants: u64,
-    /// The number of references from messages to assets that members cannot download: the record is
-    /// lost, was deleted by its owner, or has no room for another grant.
+    /// The number of references from messages to assets that members cannot download. Such an
+    /// asset's record was lost, was deleted by its owner, or already has the maximum number of
+    /// grants.
     pub attachments_unavailable: u64,
     /// The number of this node's assets whose data neither a survivor nor the backup had.
     pub assets_missing: u64,
@@ -136,8 +138,11 @@ impl Repairer<'_> {
         Ok(())
     }
 
-    /// Grants an asset to a conversation in which a message references it. An older record lacks
-    /// the grant, and a newer one has lost it if the message was deleted in between. Without it,
+    /// Grants an asset to a conversation in which a message references it.
+    ///
+    /// The grant can be missing for two reasons. If the copy of the asset's record is older than
+    /// the copy of the conversation, the record may predate the grant. If the record is newer, the
+    /// grant may have been revoked because the message was deleted in between. Without the grant,
     /// members could not download the asset, and the sweep could delete it as unsent.
     fn ensure_granted(
         &self,
@@ -161,7 +166,8 @@ impl Repairer<'_> {
         Ok(())
     }
 
-    /// Reads the current record of an asset. The pass's view does not have the pass's own changes.
+    /// Reads the current record of an asset from the tables. The view that this pass iterates over
+    /// does not show the changes that the pass has made.
     fn read_asset(&self, id: AssetId) -> Result<Option<Asset>, StoreError> {
         let record = self.storage.tables.get(&keys::asset(id))?;
         Ok(record.and_then(|record| row::decode_asset(&record).ok()))

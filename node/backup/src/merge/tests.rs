@@ -54,8 +54,10 @@ fn initial_state() -> raft::AppliedState {
     raft::bootstrap_state(&[NodeId(1)].into(), INDEX).expect("one voter is enough")
 }
 
-/// A cluster of two nodes, of which node 1 survives. Its shard has the account of `sender` and a
-/// message to `receiver`, both only in its log. The account of `receiver` was in the lost shard.
+/// A cluster of two nodes, of which only node 1 survives.
+///
+/// Node 1's shard has the account of `sender` and a message to `receiver`. Both are only in its
+/// log, not in its tables. The account of `receiver` was in the lost shard.
 struct Disaster {
     dir: tempfile::TempDir,
     survivor: Config,
@@ -129,7 +131,8 @@ impl Disaster {
         journal.close();
     }
 
-    /// Writes a backup of 0.1 from before the message, whose only user is `receiver` with `account`.
+    /// Writes a backup in the format of version 0.1, from before the message was sent. Its only
+    /// user is `receiver`, with `account`.
     fn write_backup(&self, account: Bytes) -> RestoreSource {
         let dir = self.dir.path().join("backups");
         let key = self.dir.path().join("backup.key");
@@ -225,7 +228,8 @@ fn asset_is_granted_to_each_conversation_that_references_it() {
     let [id, lost] = [1, 2].map(|byte| AssetId::new([byte; 16]));
     let conversations =
         || (0..100_000).map(|n| ConversationId::direct(&user("anna"), &user(&format!("ben{n}"))));
-    // The pass reaches one conversation before the asset's record, and the other after it.
+    // The repair pass goes through the slots in order. Choose two conversations so that it reaches
+    // one before the asset's record and the other after it.
     let before = conversations().find(|other| other.slot() < id.slot()).expect("a lower slot");
     let after = conversations().find(|other| other.slot() > id.slot()).expect("a higher slot");
     let asset = Asset {

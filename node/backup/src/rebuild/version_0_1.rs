@@ -29,7 +29,8 @@ impl BackupReader<'_> {
         let mut has_skipped = false;
         for chunk in &section.chunks {
             let read = match self.read_rows(chunk) {
-                // There is no index that would tell which rows the chunk had.
+                // This format has no index, so it is unknown which rows the damaged chunk
+                // contained.
                 Err(error) if self.repo.skips(&error) => {
                     let keys = KeyRange::new(Bytes::new(), keys::reserved_range().end);
                     let chunk = SkippedChunk { error, keys, has_older_rows: false };

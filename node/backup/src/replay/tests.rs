@@ -172,8 +172,9 @@ fn replay_reaches_the_target_time_with_references_intact() {
     assert_eq!(at(104), (Some(104), 0, false, false), "a target during the backup");
     assert_eq!(at(119), (Some(119), 0, false, false));
     assert_eq!(at(120), (Some(120), 1, false, true));
-    // An account created after the target exists because it may be referenced. The outbox entry
-    // stays because it may have been completed after the cut.
+    // An account created after the target time is restored anyway, because other rows may refer to
+    // it. The outbox entry stays pending, because its completion may depend on something after the
+    // cut.
     assert_eq!(at(135), (Some(135), 2, true, true));
     assert_eq!(at(140), (Some(140), 2, true, true));
     assert_eq!(at(u64::MAX), (Some(150), 3, true, false), "the whole archive");
@@ -197,7 +198,8 @@ fn segments_archived_during_a_long_backup_are_replayed() {
 #[test]
 fn clock_skew_does_not_move_segment_boundaries() {
     let mut entries = log_entries();
-    // Stamped by a leader whose clock was ahead. The next leader's clock is correct.
+    // This entry gets a timestamp from a leader whose clock was ahead. The entries after it come
+    // from the next leader, whose clock is correct.
     entries[1].payload = proto::encode_entry(999, &[send("m1").encode()]);
     assert_eq!(message_count(&Fixture::new(&entries[..2], &entries[2..]), 135), 2);
     let fixture = Fixture::complete();

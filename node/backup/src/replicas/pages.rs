@@ -10,29 +10,32 @@ use super::into_bytes;
 use crate::Error;
 use crate::capture::Pass;
 
-/// Bytes of rows read for one page. Other work can use the thread in between.
+/// Bytes of rows read for one page. Other work can use the thread between two pages.
 pub(crate) const PAGE_BYTES: usize = 256 << 10;
-/// Erasures in one page. Each may make the backup rewrite a chunk while the view is idle.
+/// The maximum number of erasures in one page. Each may make the backup rewrite a chunk, and the
+/// view is idle during that time.
 const PAGE_ERASURES_MAX: usize = 64;
-/// No checkpoint descends from this one.
+/// A checkpoint id that is unrelated to every real checkpoint. It is used in place of `since` when
+/// there is no earlier state to list the changes from.
 const UNRELATED: CheckpointId = CheckpointId { incarnation: 0, generation: u64::MAX };
 
-/// Consecutive changes of a view. There may be none, if the pass skips all that were read.
+/// One page of a view, with consecutive changes. A page may be empty, if all the rows that were
+/// read are of a kind that the backup's current pass does not copy.
 #[derive(Default)]
 pub(crate) struct Page {
     pub(crate) changes: Vec<Change>,
     /// The size of the rows that were read, including the skipped ones.
     pub(crate) bytes_read: usize,
-    /// Set in the last page.
+    /// The shard's final state. It is set only in the last page.
     pub(crate) end: Option<ViewState>,
 }
 
-/// The state that the changes of a view lead to.
+/// The state of the shard once all changes of a view have been applied.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct ViewState {
     /// `None` on an engine without checkpoints.
     pub(crate) checkpoint: Option<CheckpointId>,
-    /// Covers all rows of the shard, changed or not.
+    /// A summary of all rows of the shard, whether they have changed or not.
     pub(crate) summary: RowSummary,
 }
 
@@ -49,12 +52,13 @@ enum Cursor {
         since: Option<CheckpointId>,
     },
     Changes(Changes),
-    /// The engine cannot list changes. Holds the rows that were read ahead.
+    /// The table engine cannot list changes, so all rows are returned. This holds the rows that
+    /// were read ahead.
     AllRows(std::vec::IntoIter<Row>),
 }
 
 impl PageReader {
-    /// Creates a reader of what has changed `since` in the rows of `pass`.
+    /// Creates a reader for the rows of `pass` that have changed after the checkpoint `since`.
     pub(crate) fn new(view: Box<dyn RowReader>, pass: Pass, since: Option<CheckpointId>) -> Self {
         Self { view, pass, cursor: Cursor::Start { since }, state: ViewState::default() }
     }

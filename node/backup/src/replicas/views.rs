@@ -1,5 +1,5 @@
 //! The views of shards that this node keeps open for backups. An open view keeps compaction from
-//! freeing disk space, so their number and their idle time are bounded.
+//! freeing disk space, so both the number of open views and their idle time are limited.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,8 +10,10 @@ use super::PageReader;
 
 /// Maximum open views. A backup reads one at a time.
 const VIEWS_MAX: usize = 16;
-/// A view that is not read for this long is closed. A backup pauses for less between two pages
-/// unless it is limited to well under a megabyte per second.
+/// A view that is not read for this long is closed.
+///
+/// A backup's pause between two pages is shorter than this, unless its rate limit is well under a
+/// megabyte per second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 struct OpenView {
@@ -35,7 +37,8 @@ impl OpenViews {
         self.0.insert(id, OpenView { reader, next_page, used_at: Instant::now() });
     }
 
-    /// Removes a view. Returns it only if `page` is its next page, so that no reader misses one.
+    /// Removes a view. Returns it only if `page` is its next page, so that a reader can never skip
+    /// a page unnoticed.
     pub(super) fn take(&mut self, id: u64, page: u64) -> Option<PageReader> {
         self.0.remove(&id).filter(|view| view.next_page == page).map(|view| view.reader)
     }

@@ -5,20 +5,23 @@ use runtime::byte_rate::ByteRateLimiter;
 
 use super::BackupRepository;
 
-/// A repository, and one rate limit for what is read from it and for it.
+/// A repository with a single rate limit, which covers both the reads from the repository and the
+/// reads of data to be stored in it.
 pub(crate) struct PacedRepository {
     pub(crate) repo: BackupRepository,
     pub(crate) limiter: ByteRateLimiter,
 }
 
 impl PacedRepository {
-    /// A chunk that cannot be read through the result is marked as damaged.
+    /// Wraps `repo`. If a chunk cannot be read through the returned handle, it is marked as
+    /// damaged.
     pub(crate) fn new(repo: &BackupRepository, bytes_per_second: u64) -> Self {
         let repo = BackupRepository { marks_damage: true, ..repo.clone() };
         Self { repo, limiter: ByteRateLimiter::new(bytes_per_second) }
     }
 
-    /// Runs `work` on a blocking thread, and then pauses for the chunks that it has read.
+    /// Runs `work` on a blocking thread, and then pauses as long as the rate limit requires for the
+    /// chunks that `work` has read.
     pub(crate) async fn run<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&BackupRepository) -> T + Send + 'static,

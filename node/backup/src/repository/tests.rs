@@ -4,7 +4,7 @@ use super::*;
 use proto::backup::{AssetSection, FORMAT_VERSION, GroupSection, SCHEMA, StoredAsset};
 
 const DAY: u64 = 86_400_000;
-/// Later than every backup in these tests.
+/// The current time in these tests, which is later than every backup.
 const NOW: u64 = 100 * DAY;
 
 impl BackupRepository {

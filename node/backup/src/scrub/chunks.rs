@@ -2,17 +2,19 @@
 //! writes their content again from the live data (decision 0040).
 //!
 //! Backups share chunks. If one bit flips in a chunk of last month's messages, every backup that
-//! reuses the chunk is lost too, so taking more backups does not help until someone reads it.
+//! reuses the chunk is lost too. Taking more backups does not help until the chunk is read and the
+//! damage is found.
 //!
-//! The first two bytes of a chunk's name put it into one of 65,536 *buckets*. A cursor goes round
-//! the buckets, and one round is a *pass*. Two things move the cursor, because a backup is removed
-//! both by the passing of time and by later backups:
+//! The first two bytes of a chunk's name put it into one of 65,536 *buckets*. A cursor cycles
+//! through the buckets, and one full cycle is a *pass*. Old backups are removed as time passes and
+//! as later backups are taken, so both of these move the cursor:
 //!
 //! * Time: [`scrub_if_due`] spreads a pass over a given period.
 //! * Backups: [`scrub_before_backup`] makes sure that the cursor has moved by a given share of a
-//!   pass since the previous backup. On a schedule, time has done that already.
+//!   pass since the previous backup. If backups are taken on a schedule, the time-based steps have
+//!   already moved it that far.
 //!
-//! The cursor is in the backup directory, so a restart skips nothing.
+//! The cursor is stored in the backup directory, so a restart skips nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -23,13 +25,13 @@ use crate::Error;
 use crate::repository::{self, BackupRepository, PacedRepository};
 
 const BUCKETS: u32 = 1 << 16;
-/// The number of steps in which time moves the cursor through a pass. Each step also reads the
-/// indexes of the backups.
+/// The time-based scrub divides a pass into this many steps. Each step also reads the indexes of
+/// the backups.
 const STEPS_PER_PASS: u32 = 16;
-/// A backup rereads at least this much, which takes a second at the default rate. Every backup thus
-/// checks the whole of a small directory.
+/// Each backup first rereads at least this many bytes, which takes a second at the default rate. A
+/// small directory is thus checked completely at every backup.
 const BACKUP_REREAD_BYTES_MIN: u64 = 32 << 20;
-/// Holds the [`Progress`]. Version 0.2 has a file of its own, `scrub.progress`.
+/// The file that holds the [`Progress`]. Version 0.2 uses a different file, `scrub.progress`.
 const PROGRESS_FILE: &str = "scrub.cursor";
 
 /// How far the scrub of one directory has got.
@@ -37,7 +39,7 @@ const PROGRESS_FILE: &str = "scrub.cursor";
 struct Progress {
     /// The next bucket to read.
     cursor: u16,
-    /// The steps that were due by this time are done, in Unix milliseconds.
+    /// All time-based steps that were due by this time, in Unix milliseconds, have been done.
     until_ms: u64,
     /// The number of buckets read since the last backup.
     buckets_since_backup: u32,
@@ -71,8 +73,8 @@ pub(crate) fn load_progress(repo: &BackupRepository) -> Option<RereadStats> {
     Some(RereadStats { until_ms, chunks, damaged: 0 })
 }
 
-/// Runs the next step of a pass that takes `pass_ms`, if it is due at `now_ms`. Returns whether it
-/// was.
+/// Runs the next scrub step if it is due at `now_ms`, given that a whole pass takes `pass_ms`.
+/// Returns whether a step was due.
 pub(crate) async fn scrub_if_due(
     paced: &mut PacedRepository,
     pass_ms: u64,
@@ -80,11 +82,13 @@ pub(crate) async fn scrub_if_due(
 ) -> Result<bool, Error> {
     let step_ms = pass_ms / u64::from(STEPS_PER_PASS);
     let mut progress = paced.run(Progress::load).await.unwrap_or_default();
-    // A clock that was ahead must not postpone the scrub.
+    // The saved time is in the future if a clock was once ahead. Reset it, so that it does not
+    // postpone the scrub.
     if progress.until_ms > now_ms {
         progress.until_ms = 0;
     }
-    // After a long outage, one pass makes up for all that were missed.
+    // Never fall more than one pass behind. After a long outage, a single pass makes up for all
+    // that were missed.
     let since_ms = progress.until_ms.max(now_ms.saturating_sub(pass_ms));
     progress.until_ms = since_ms.saturating_add(step_ms);
     if progress.until_ms > now_ms {
@@ -96,7 +100,8 @@ pub(crate) async fn scrub_if_due(
     Ok(true)
 }
 
-/// Rereads what is needed for `backups_per_pass` backups in a row to complete a pass.
+/// Rereads chunks before a backup is taken. It reads enough of them that `backups_per_pass`
+/// consecutive backups complete one pass.
 pub(crate) async fn scrub_before_backup(
     paced: &mut PacedRepository,
     backups_per_pass: usize,
@@ -112,8 +117,8 @@ pub(crate) async fn scrub_before_backup(
     Ok(())
 }
 
-/// Rereads whole buckets from the cursor on, until it has read `buckets_min` of them and
-/// `bytes_min`, or all. Returns `false` if the directory has no backup.
+/// Rereads whole buckets, starting at the cursor. Stops once it has read both `buckets_min` buckets
+/// and `bytes_min` bytes, or all buckets. Returns `false` if the directory has no backup.
 async fn advance(
     paced: &mut PacedRepository,
     progress: &mut Progress,
@@ -142,14 +147,14 @@ async fn advance(
         progress.chunks = progress.chunks.saturating_add(1);
         paced.run(move |repo| reread(repo, &chunk)).await;
     }
-    // The cast turns a whole pass into 0.
+    // After a whole pass, the cast turns 65,536 into 0, so the cursor stays where it was.
     progress.cursor = cursor.wrapping_add(buckets as u16);
     progress.buckets_since_backup = progress.buckets_since_backup.saturating_add(buckets);
     Ok(true)
 }
 
-/// Returns each chunk of these backups once. A damaged index is among them, but not the chunks that
-/// it lists.
+/// Returns each chunk of these backups once. A damaged index chunk is included, but the chunks that
+/// it lists are not.
 fn needed_chunks(repo: &BackupRepository, manifests: &[Manifest]) -> Vec<DataChunkRef> {
     let mut chunks = BTreeMap::new();
     repo.visit_reachable_chunks(manifests, |chunk| _ = chunks.insert(chunk.name, chunk));
@@ -164,11 +169,14 @@ fn reread(repo: &BackupRepository, chunk: &DataChunkRef) {
     }
 }
 
-/// Returns the backups that cannot be restored in full, oldest first: their manifest is damaged, or
-/// they need a chunk that is missing, has the wrong length or is marked. Blocks on the disk.
+/// Returns the backups that cannot be restored in full, oldest first. Blocks on the disk.
+///
+/// A backup cannot be restored in full if its manifest is damaged, or if it needs a chunk that is
+/// missing, has the wrong length or is marked as damaged.
 pub(crate) fn damaged_backups(repo: &BackupRepository) -> Result<Vec<BackupId>, Error> {
     let mut chunks = needed_chunks(repo, &repo.readable_manifests()?);
-    // The operator may have replaced a marked chunk from another copy of the directory.
+    // Read the suspect chunks again, and drop those that are now intact. The operator may have
+    // replaced a damaged chunk with one from another copy of the directory.
     chunks
         .retain(|chunk| repo.check_chunk(chunk).is_err() && repo.unmark_if_intact(chunk).is_err());
     let damaged_chunks: BTreeSet<ChunkName> = chunks.iter().map(|chunk| chunk.name).collect();
@@ -221,7 +229,8 @@ pub(crate) mod tests {
     async fn every_chunk_is_reread_once_per_pass_on_any_schedule() {
         let (_dir, repo, _) = two_backups(30, 1);
         let mut paced = PacedRepository::new(&repo, u64::MAX);
-        // It starts as after a long outage: one pass behind, which it makes up for in small steps.
+        // The scrub starts one pass behind, as it would after a long outage, and catches up in
+        // small steps.
         for (now_ms, expected) in [(START_MS, 30), (START_MS + PASS_MS, 60), (9 * START_MS, 90)] {
             let mut before = chunks_read(&repo);
             while scrub_if_due(&mut paced, PASS_MS, now_ms).await.unwrap() {

@@ -1,9 +1,12 @@
-//! Background scrubber that checks every journal record once an hour, before it is needed. A
-//! damaged record would prevent the next start and could not be sent to a lagging follower.
+//! Background scrubber that checks every journal record once an hour, to find damage before the
+//! record is needed.
 //!
-//! A damaged segment is retired: its applied entries are in the tables, and the rest of its content
-//! is in memory and is rewritten to the next segment (decision 19). The node thus repairs itself,
-//! without peers, before it has to start from that segment.
+//! A damaged record would prevent the next start and could not be sent to a lagging follower.
+//!
+//! A damaged segment is retired: the node stops using it and removes it. That loses nothing,
+//! because the segment's applied entries are in the tables, and the rest of its content is in
+//! memory and is rewritten to the next segment (decision 19). The node thus repairs itself, without
+//! peers, before a restart would need to read that segment.
 
 use std::time::Duration;
 
@@ -14,15 +17,16 @@ use runtime::corruption::CorruptionReports;
 use store::{SegmentScrub, StoreError};
 use tokio::time::sleep;
 
-/// Pause before each round. Startup reads the whole journal, so the first round also waits this
-/// long.
+/// Pause before each round. The first round waits this long too, because the node has just read the
+/// whole journal at startup.
 const ROUND_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Read rate limit: about a twentieth of a slow disk's bandwidth.
 const BYTES_PER_SECOND: u64 = 4 << 20;
 
-/// Delay between attempts to retire a segment, which unapplied entries can keep alive.
+/// Delay between attempts to retire a segment. An attempt can fail because the segment still has
+/// unapplied entries.
 const RETIRE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// How often one attempt polls whether the segment is gone.
+/// How many times one attempt to retire a segment checks whether the segment is gone.
 const POLLS_PER_ATTEMPT: u32 = 100;
 /// Attempts to retire a segment in one round.
 const RETIRE_ATTEMPTS: u32 = 6;

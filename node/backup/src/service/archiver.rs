@@ -22,12 +22,15 @@ use crate::repository::{self, ARCHIVE_DIR};
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the backlog gauge is updated.
 const LAG_INTERVAL: Duration = Duration::from_secs(1);
-/// A segment is due early once this many bytes were appended to the logs of one node, so entries are
-/// archived before they are purged. After a snapshot a shard retains 64 MiB or 50,000 entries, and
-/// even the smallest 50,000 entries exceed this size.
+/// A segment is written ahead of schedule once this many bytes have been appended to the Raft logs
+/// of any one node.
+///
+/// This ensures that log entries are archived before they are purged. After a snapshot, a shard
+/// retains 64 MiB or 50,000 entries of its log. Both amounts exceed this limit, even if the entries
+/// are as small as possible.
 const UNARCHIVED_BYTES_MAX: u64 = 4 << 20;
-/// The archive is retained for this many of the newest backups. Its size grows with everything
-/// written since the oldest of them.
+/// The number of newest backups for which the log archive is retained. The archive holds everything
+/// that was written since the oldest of these backups, so its size grows with those writes.
 const REPLAYABLE_BACKUPS_MAX: usize = 2;
 
 /// Counts the bytes that each node has appended to its logs since the last segment.
@@ -64,8 +67,8 @@ impl BackupService {
         }
     }
 
-    /// Returns the number of applied entries that this node has yet to archive. Until its first
-    /// segment, it counts from when it began to lead the metadata group.
+    /// Returns the number of applied entries that this node has yet to archive. Until the node has
+    /// written its first segment, they are counted from when it became the metadata group's leader.
     fn archive_lag(&self) -> u64 {
         let raft = &self.0.deps.raft;
         let mut archived = self.0.archived_indexes.lock();
@@ -141,7 +144,8 @@ impl BackupService {
             blocking(move || Ok::<_, Error>((repo.lock()?, archive::newest_segment(&repo)?, repo)));
         let (lock, newest, repo) = opened.await?;
         let clock = Arc::clone(&self.0.deps.clock);
-        // Segment names must ascend even if the clock jumps back.
+        // A segment is named after its start time, and the names must ascend. So start later than
+        // the newest segment, even if the clock has jumped back.
         let earliest_ms = newest.as_ref().map_or(0, |newest| newest.started_at_ms + 1);
         let at_ms = clock.now().0.max(earliest_ms);
         let is_first = newest.is_none();
@@ -190,7 +194,8 @@ impl BackupService {
             let listed = repository::list(repo.root())?;
             let manifests = listed.iter().rev().filter_map(|backup| backup.manifest.as_ref().ok());
             let oldest = manifests.take(backups).last().map_or(0, |oldest| oldest.started_at_ms);
-            // Keep one segment from before the oldest backup: it proves that there is no gap.
+            // Keep the last segment from before the oldest of these backups. That segment proves
+            // that the archive has no gap after the backup.
             let obsolete = all.partition_point(|backup| backup.at_ms <= oldest).saturating_sub(1);
             if obsolete == 0 {
                 return Ok(0);
@@ -202,8 +207,8 @@ impl BackupService {
         pruned.await
     }
 
-    /// Removes the segments that a new backup has made obsolete, and all before that backup if the
-    /// archive is still too large.
+    /// Removes the segments that a new backup has made obsolete. If the archive is still too large,
+    /// also removes all segments from before that backup.
     pub(super) async fn prune_archive_after_backup(&self) -> Result<(), Error> {
         self.prune_archive(REPLAYABLE_BACKUPS_MAX).await?;
         if self.is_archive_oversized().await {

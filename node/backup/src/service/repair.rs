@@ -1,4 +1,4 @@
-//! This node's newest backup as a source for the repair of lost shards.
+//! Lets the repair of lost shards restore them from this node's newest backup.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,12 +22,13 @@ use crate::{Error, default_key_path};
 /// The subdirectory of the data directory in which the backup is rebuilt.
 const SCRATCH_DIR: &str = "repair-scratch";
 
-/// How far a backup reaches with its log archive.
+/// The latest state that can be restored from a backup together with its log archive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BackupExtent {
-    /// It has everything that was acknowledged by this time, in Unix milliseconds.
+    /// The backup and its archive contain everything that was acknowledged by this time, in Unix
+    /// milliseconds.
     pub at_ms: u64,
-    /// The cluster's history epoch when it was taken.
+    /// The cluster's history epoch when the backup was taken.
     pub history_epoch: u64,
     /// The term and index of each group's last entry.
     pub positions: BTreeMap<GroupId, (u64, u64)>,
@@ -54,11 +55,11 @@ impl BackupService {
         Ok(Some(BackupExtent { at_ms, history_epoch, positions }))
     }
 
-    /// Replaces the rows of `shards` with those of the newest backup, once all of these have been
-    /// read, and writes the data of their assets into `blobs`.
+    /// Replaces the rows of `shards` with their rows from the newest backup, and writes the data of
+    /// their assets into `blobs`.
     ///
-    /// No replica of these slots may be running. Needs the disk space of
-    /// all rows in the backup.
+    /// Nothing is replaced until all of the backup's rows have been read. No replica of the shards'
+    /// slots may be running. The restore needs enough disk space for all rows in the backup.
     ///
     /// # Errors
     /// If the backup is missing or damaged, or the disk fails. It is safe to retry.

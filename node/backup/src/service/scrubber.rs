@@ -1,5 +1,5 @@
-//! Decides when the chunks in this node's backup directory are reread, and reports the backups that
-//! are damaged. `scrub::chunks` does the reading.
+//! Schedules the scrub, which rereads the chunks in this node's backup directory to detect damage,
+//! and reports the backups that are damaged. `scrub::chunks` does the reading.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::archive::ArchiveSegment;
 use crate::repository::{self, BackupRepository, PacedRepository};
 use crate::scrub::chunks::{damaged_backups, scrub_before_backup, scrub_if_due};
 
-/// How often the scrubber checks whether a step is due, and whether reported damage is still there.
+/// How often the scrubber checks whether the next part of the directory is due to be reread, and
+/// whether the damage that it has reported still exists.
 const POLL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What is known to be damaged in a backup directory.
@@ -20,7 +21,7 @@ pub(super) struct DirectoryDamage {
     backups: Vec<BackupId>,
     /// The number of damaged segments of the log archive.
     segments: usize,
-    /// Whether a restore of the newest state would fail. A new backup ends that.
+    /// Whether a restore of the newest state would fail. Taking a new backup fixes that.
     pub(super) affects_newest: bool,
 }
 
@@ -75,11 +76,13 @@ impl BackupService {
 
     /// Rereads the directory in the background. Never returns.
     pub(super) async fn run_scrubber(&self) {
-        // The marks of damaged chunks are on disk, so a restart does not hide them.
+        // Check the directory right after startup. The markers of damaged chunks are on disk, so
+        // damage found before a restart is reported again.
         let _ = self.load_backup_times().await;
         let mut is_first = true;
         loop {
-            // A node that never had a backup skips loading the backup key.
+            // Skip the scrub on a node that has never had a backup, so that the node does not have
+            // to load the backup key.
             if !self.0.state.lock().used_ids.is_empty() {
                 let _guard = self.0.scrub.lock().await;
                 let has_read = !is_first && Box::pin(self.run_due_scrub_steps()).await;
@@ -92,14 +95,17 @@ impl BackupService {
         }
     }
 
-    /// Returns whether any chunks may have been read.
+    /// Rereads the parts of the log archive and of the backups that are due. Returns whether any
+    /// chunks may have been read.
     async fn run_due_scrub_steps(&self) -> bool {
         let deps = &self.0.deps;
         let config = &deps.config.backup;
         let steps = async {
             let repo = self.open_repository().await?;
-            // A pass takes half the time for which a backup is kept. Of the log archive, a restore
-            // mostly needs the part since the newest backup, so its pass takes half an interval.
+            // A pass rereads every chunk once. A pass over the backups is spread over half the time
+            // for which a backup is kept. A pass over the log archive takes only half a backup
+            // interval, because a restore mostly needs just the part of the archive that was
+            // written since the newest backup.
             let half_interval_ms = backup_interval_ms(config) / 2;
             let passes = [
                 (repo.archive(), half_interval_ms),
@@ -118,8 +124,11 @@ impl BackupService {
         })
     }
 
-    /// Rereads a backup's share of the directory. A pass is then complete before `keep` backups have
-    /// followed one another, however quickly. The caller must hold the scrub's lock.
+    /// Rereads a share of the directory's chunks. It is called before each backup, and the caller
+    /// must hold the scrub's lock.
+    ///
+    /// The share is large enough that the whole directory is reread before `keep` more backups have
+    /// been taken, however quickly those backups follow one another.
     pub(super) async fn scrub_for_backup(&self) {
         let deps = &self.0.deps;
         let config = &deps.config.backup;

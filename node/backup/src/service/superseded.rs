@@ -1,11 +1,13 @@
-//! Applies `backup.keep` to the cluster as a whole.
+//! Applies `backup.keep` to the cluster as a whole, by removing this node's backups once other
+//! nodes have enough newer ones.
 //!
-//! A node prunes its directory when it takes a backup, and only the metadata group's leader does that
-//! on a schedule. A former leader would otherwise keep its backups for ever, and with them the
-//! messages that were deleted since.
+//! A node prunes its directory when it takes a backup, and only the metadata group's leader takes
+//! backups on a schedule. Without this module, a former leader would keep its backups for ever, and
+//! with them the messages that were deleted since.
 //!
-//! A backup is *superseded* once the nodes together have `keep` later ones. Only new backups
-//! therefore remove old ones: neither failures nor an outage nor a wrong clock does.
+//! A backup is *superseded* once the nodes together have `keep` later ones. So old backups are
+//! removed only because of new ones, and never because of failed backups, an outage or a wrong
+//! clock.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -38,20 +40,23 @@ impl PeerRequest for ListBackupTimes {
 }
 
 impl BackupService {
-    /// Tells the other nodes about this node's backups from now on.
+    /// Registers the handler that answers other nodes' requests for the times of this node's
+    /// backups.
     pub fn register_handlers(&self, handlers: &RpcHandlers) {
         let inner = Arc::downgrade(&self.0);
         handlers.register(move |_from, request: ListBackupTimes| {
             let service = inner.upgrade().map(Self);
             async move {
                 let Some(service) = service else { return Vec::new() };
-                // Backups that cannot be listed supersede nothing.
+                // If the backups cannot be listed, report none, so that they do not supersede any
+                // other node's backups.
                 service.list_times(&request).await.unwrap_or_default()
             }
         });
     }
 
-    /// Answers `request` from this node's directory. A node without backups skips loading the backup key.
+    /// Answers `request` from this node's backup directory. A node without backups answers without
+    /// loading the backup key.
     async fn list_times(&self, request: &ListBackupTimes) -> Result<Vec<u64>, Error> {
         let cluster = self.0.deps.configured.borrow().as_ref().map(|it| it.cluster.to_string());
         let Some(cluster) = cluster.filter(|_| self.status().newest_at_ms.is_some()) else {
@@ -72,20 +77,23 @@ impl BackupService {
         .await
     }
 
-    /// Removes the superseded backups, and the archive segments of their time, from the directory and
-    /// its mirror. `own` has the times of the directory's backups. `done_ms` is the time before
-    /// which this process has removed everything.
+    /// Removes the superseded backups, and the archive segments from the same period, from the
+    /// directory and its mirror.
+    ///
+    /// `own` has the times of the directory's backups. `done_ms` tracks the progress across calls:
+    /// this process has already removed everything that is older than `done_ms`.
     pub(super) async fn remove_superseded(
         &self,
         own: &[BackupTimes],
         done_ms: &mut u64,
     ) -> Result<(), Error> {
-        // Nothing is from before 0, so only an interrupted removal is then completed.
+        // If no backup is superseded, use 0. Nothing is older than that, so the code below then
+        // only completes an interrupted removal.
         let before_ms = self.find_superseded(own).await?.unwrap_or(0);
         let config = &self.0.deps.config;
         let dir = config.backup.dir(&config.data);
-        // This file exists during a removal, so that one that was interrupted is completed even if
-        // it has left no backup.
+        // This file exists while a removal is in progress. It ensures that an interrupted removal
+        // is completed later, even if no backup is left in the directory.
         let unfinished = dir.join(format!("removing.n{}", config.node));
         let path = unfinished.clone();
         if before_ms <= *done_ms && !blocking(move || path.exists()).await {
@@ -112,7 +120,8 @@ impl BackupService {
         blocking(move || fs::remove_file(&unfinished).map_err(Error::io(&unfinished))).await
     }
 
-    /// Returns the time before which backups are superseded, if this node has anything that old.
+    /// Returns the cutoff time: backups that are older than it are superseded. Returns `None` if
+    /// this node has no backup or archive segment that old.
     async fn find_superseded(&self, own: &[BackupTimes]) -> Result<Option<u64>, Error> {
         let deps = &self.0.deps;
         let keep = deps.config.backup.keep;
@@ -122,11 +131,13 @@ impl BackupService {
         let segments = blocking(move || archive::list_segments(&dir)).await?;
         let times = own.iter().map(|(started_at_ms, _)| *started_at_ms);
         let oldest_ms = times.chain(segments.iter().map(|it| it.at_ms)).min().unwrap_or(now_ms);
-        // Most of the time nothing is old enough to be worth asking the other nodes.
+        // Ask the other nodes only if this node has a backup or a segment that is older than `keep`
+        // backup intervals. Most of the time it has none.
         let is_old = now_ms.saturating_sub(oldest_ms) > every_ms.saturating_mul(keep as u64);
         let cluster = deps.configured.borrow().clone();
         let Some(cluster) = cluster.filter(|_| is_old && every_ms > 0) else { return Ok(None) };
-        // A backup in an object store is superseded only by others that are in one.
+        // If this node mirrors its backups to an object store, only other backups that are in an
+        // object store can supersede them.
         let request = ListBackupTimes { only_mirrored: deps.config.backup.copy_to.is_some() };
         let mut requests = Vec::new();
         for node in cluster.nodes.keys().filter(|node| node.0 != deps.config.node) {
@@ -145,8 +156,10 @@ fn mirrored_until_ms(marker: &Path, mirror: Option<&str>) -> u64 {
     mirror.and_then(|store| read_mirror_marker(marker, store)).unwrap_or(0)
 }
 
-/// Returns when the backups of `cluster` that started up to `until_ms` were taken. A machine may have
-/// kept those of a cluster that it was part of before, which could not restore this one.
+/// Returns the times of the backups of `cluster` that started no later than `until_ms`.
+///
+/// Backups of other clusters are left out. A machine may have kept them from a cluster that it was
+/// part of before, but they could not restore this one.
 fn superseding_times(
     repo: &BackupRepository,
     cluster: &str,
@@ -154,12 +167,16 @@ fn superseding_times(
 ) -> Result<Vec<u64>, Error> {
     let manifests = repo.readable_manifests()?.into_iter();
     let own = manifests.filter(|it| it.cluster == cluster && it.started_at_ms <= until_ms);
-    // After a clock was ahead, start times stay in the future.
+    // If the clock was ever ahead, later backups also get start times in the future, even after the
+    // clock was corrected. So date each backup by the earlier of its start and end times.
     Ok(own.map(|it| it.started_at_ms.min(it.ended_at_ms)).collect())
 }
 
-/// Returns the time of the `keep`-th newest backup, or `None` if there are fewer. A backup that is
-/// dated after `now_ms` does not count, and those that count are at least `min_gap_ms` apart.
+/// Returns the time of the `keep`-th newest backup, or `None` if there are fewer than `keep`
+/// backups.
+///
+/// A backup is not counted if it is dated after `now_ms`, or if it is less than `min_gap_ms` older
+/// than the next newer backup that was counted.
 fn oldest_to_keep(times: &BTreeSet<u64>, keep: usize, min_gap_ms: u64, now_ms: u64) -> Option<u64> {
     let mut counted: Vec<u64> = Vec::new();
     for &at_ms in times.range(..=now_ms).rev() {
@@ -174,7 +191,8 @@ fn oldest_to_keep(times: &BTreeSet<u64>, keep: usize, min_gap_ms: u64, now_ms: u
 /// each. The caller must hold the lock.
 fn remove_before(repo: &BackupRepository, before_ms: u64) -> Result<(usize, usize), Error> {
     let backups = repo.prune_before(before_ms)?;
-    // Replay on top of a backup needs the last segment before it, which proves that there is no gap.
+    // Replaying the archive on top of a backup needs the last segment from before that backup,
+    // because this segment proves that the archive has no gap.
     let segments = archive::list_segments(repo.root())?;
     let oldest_ms = repo.readable_manifests()?.first().map(|it| it.started_at_ms);
     let needed = oldest_ms.and_then(|at_ms| segments.iter().rfind(|it| it.at_ms <= at_ms));
@@ -190,7 +208,7 @@ mod tests {
     use crate::repository::tests::backup_at;
     use crate::service::write_mirror_marker;
 
-    /// With `keep = 3` and a backup every 10 ms.
+    /// Calls `oldest_to_keep` for a cluster that keeps 3 backups and takes one every 10 ms.
     fn oldest_of(times: &[u64], now_ms: u64) -> Option<u64> {
         oldest_to_keep(&times.iter().copied().collect(), 3, 5, now_ms)
     }

@@ -21,11 +21,15 @@ use super::replica::{
 };
 use super::{DIGEST_VERSION, DigestSchedule};
 
-/// Maximum number of indexes to try when a replica has already passed the index or does not reach
-/// it. The last attempt compares the remaining replicas.
+/// Maximum number of log indexes that one comparison tries.
+///
+/// The leader chooses a new index if a replica has already passed the chosen one or does not reach
+/// it. The last attempt leaves such replicas out and compares the others.
 const ATTEMPTS_MAX: u32 = 4;
-/// The chosen index is this many poll intervals' worth of writes ahead of the log, so that the
-/// request reaches the replicas before the entry does.
+/// How far ahead of the end of the log the leader chooses the index to compare at, measured in poll
+/// intervals at the current write rate.
+///
+/// The margin lets the digest request reach the replicas before the entry at that index does.
 const LOOKAHEAD_INTERVALS: u64 = 2;
 /// Timeout for a digest request or a report.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,8 +61,8 @@ struct DigestResponses {
 }
 
 impl DigestResponses {
-    /// Returns whether a replica had passed the index or did not reach it, so that another index
-    /// may work.
+    /// Returns whether any replica had already passed the requested index or did not reach it. In
+    /// that case, a retry with another index may succeed.
     fn is_index_missed(&self) -> bool {
         self.failures.values().any(|reason| reason == INDEX_PASSED || reason == INDEX_NOT_REACHED)
     }
@@ -75,7 +79,7 @@ impl LastComparison {
 }
 
 impl ComparisonTask {
-    /// Never returns.
+    /// Compares each group that this node leads whenever a comparison is due. Never returns.
     pub(super) async fn run(mut self) {
         let mut last_compared: BTreeMap<GroupId, LastComparison> = BTreeMap::new();
         loop {
@@ -83,8 +87,9 @@ impl ComparisonTask {
             let led = self.led_groups();
             last_compared.retain(|group, _| led.contains_key(group));
             for (id, group) in &led {
-                // A new leader treats the group as busy and so compares it soon: a leader change is
-                // a good time to check.
+                // A leader change is a good time to compare the replicas. So a new leader pretends
+                // that the last comparison was `entries_threshold` entries ago, which makes the
+                // group count as busy and get compared soon.
                 let index = || {
                     applied_index(group).saturating_sub(self.digests.schedule().entries_threshold)
                 };
@@ -144,9 +149,11 @@ impl ComparisonTask {
         index
     }
 
-    /// Chooses the index to compare at: where the log is expected to be once all replicas have the
-    /// request, or its end if the group is idle. Returns `None` if this node is no longer the
-    /// leader.
+    /// Chooses the log index at which to compare the replicas. Returns `None` if this node is no
+    /// longer the leader.
+    ///
+    /// The index is where the log is expected to end by the time that all replicas have received
+    /// the request. If the group is idle, it is the current end of the log.
     async fn choose_index(&self, group: &Group, attempt: u32) -> Option<u64> {
         let last_index = |group: &Group| {
             let status = group.status();
@@ -191,8 +198,8 @@ impl ComparisonTask {
             if pending.is_empty() || (responses.is_index_missed() && !is_last_attempt) {
                 return responses;
             }
-            // A new leader sends its own requests, and a replica handles one request per group at a
-            // time.
+            // Stop if this node is no longer the leader. The new leader sends its own requests, and
+            // a replica handles only one request per group at a time.
             let is_leader = group.status().is_leader;
             if !is_leader || started.elapsed() >= self.digests.schedule().hash_timeout {
                 let reason = if is_leader {
@@ -271,8 +278,8 @@ impl ComparisonTask {
         }
     }
 
-    /// Clears the group's recorded divergence if this comparison, in which all digests matched,
-    /// resolves it.
+    /// Called when all digests of a comparison matched. Clears the group's recorded divergence if
+    /// that result resolves it.
     async fn clear_if_resolved(&self, group: &Group, digests: &ReplicaDigests) {
         let id = group.id();
         let replicas = replicas(group);
@@ -283,18 +290,20 @@ impl ComparisonTask {
         }
     }
 
-    /// Sends `report` to the other replicas. One that misses it is informed by the next comparison.
+    /// Sends `report` to the other replicas. A replica that misses the report learns the result
+    /// from the next comparison.
     async fn broadcast(&self, replicas: &BTreeSet<NodeId>, report: &DigestReport) {
         let others = replicas.iter().filter(|node| **node != self.node);
         join_all(others.map(|node| self.peers.request(*node, report, REQUEST_TIMEOUT))).await;
     }
 }
 
-/// Reports to each new leader that the local replica has diverged and should not lead. Never
-/// returns.
+/// If the local replica has diverged, tells each new leader of its group that this replica should
+/// not lead. Never returns.
 ///
-/// A leader that has restarted does not know about the divergence. It would keep transferring
-/// leadership back to this replica, and no node would lead the group long enough to compare it.
+/// A leader that has restarted does not know about the divergence. Without the report, it would
+/// keep transferring leadership back to this replica, and no node would lead the group long enough
+/// to compare the replicas.
 pub(super) async fn notify_new_leaders(
     digests: DigestService,
     raft: Raft,

@@ -13,7 +13,7 @@ pub struct StateDigest(#[serde(with = "serde_bytes")] pub(crate) [u8; 32]);
 
 impl fmt::Display for StateDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Six bytes are enough to compare by eye.
+        // Show only the first six bytes, which are enough for a person to tell digests apart.
         f.write_str(&hex::encode(&self.0[..6]))
     }
 }
@@ -70,8 +70,11 @@ pub(super) fn differing_slots(one: &[(u16, u64)], other: &[(u16, u64)]) -> Vec<u
 }
 
 impl Divergence {
-    /// Returns whether a later comparison with matching `digests` resolves this divergence: every
-    /// replica involved took part in it or has left the group.
+    /// Returns whether a later comparison, in which all `digests` matched, resolves this
+    /// divergence.
+    ///
+    /// It does if every replica involved in the divergence either took part in the later comparison
+    /// or has left the group.
     pub(super) fn is_resolved_by(
         &self,
         digests: &ReplicaDigests,
@@ -90,8 +93,10 @@ impl Divergence {
         }
     }
 
-    /// Returns the replica that is certainly wrong, barring a software bug. That requires a digest
-    /// from every voter, exactly one differing replica, and a majority of the voters without it.
+    /// Returns the replica that is certainly wrong, barring a software bug.
+    ///
+    /// There is such a replica only if every voter has returned a digest, exactly one replica
+    /// differs, and the other voters form a majority.
     pub(super) fn sole_outlier(&self, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
         let outlier = self.differing.first().filter(|_| self.differing.len() == 1)?;
         let all_responded = voters.iter().all(|voter| self.digests.contains_key(voter));
@@ -139,7 +144,8 @@ impl Divergence {
         text
     }
 
-    /// Checks a peer's report. It must name a differing replica, and have the digest of each.
+    /// Checks a divergence that a peer reported. The report must name at least one differing
+    /// replica, and must include the digest of each differing replica.
     pub(super) fn is_valid(&self) -> bool {
         !self.differing.is_empty()
             && self.differing.iter().all(|node| self.digests.contains_key(node))

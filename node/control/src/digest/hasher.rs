@@ -1,8 +1,9 @@
 //! Computes the digest of a group's state.
 //!
-//! Each slot has a summary of its rows, and the rows that belong to no slot have one together. The
-//! root is the SHA-256 of those. It shows whether two states differ, and the summaries show where.
-//! The default engine keeps the summaries current; on other engines they are computed from the rows.
+//! Each slot has a summary of its rows, and the rows that belong to no slot share one more summary.
+//! The root digest is the SHA-256 of these summaries. The root digest shows whether two states
+//! differ, and the summaries show in which slots. The default storage engine keeps the summaries up
+//! to date; on other engines they are computed from the rows.
 
 use std::collections::BTreeMap;
 
@@ -86,7 +87,8 @@ impl StateHasher {
 
     fn add_checkpoint(&mut self, checkpoint: PendingCheckpoint) -> Result<(), StoreError> {
         let checkpoint = checkpoint.wait()?;
-        // The summary of a slot with lost rows may be wrong, which would look like a divergence.
+        // If a slot has lost rows, its summary may be wrong, and the leader would mistake that for
+        // a divergence. Return an error instead of a digest.
         if checkpoint.ranges().iter().any(|range| !checkpoint.lost_in(range).is_empty()) {
             let detail = "the replica is waiting for their repair".to_owned();
             return Err(StoreError::Damaged { file: "tables".to_owned(), detail });

@@ -34,7 +34,7 @@ impl RepairTask {
         Self { node, raft, peers, digests, not_before: BTreeMap::new() }
     }
 
-    /// Never returns.
+    /// Repairs each local replica that has diverged and is eligible for repair. Never returns.
     pub(super) async fn run(mut self) {
         let schedule = *self.digests.schedule();
         let Some(cooldown) = schedule.repair_cooldown else { return std::future::pending().await };

@@ -27,16 +27,16 @@ use super::divergence::Divergence;
 use super::hasher::{DigestTree, StateHasher};
 use super::{DIGEST_VERSION, DigestSchedule};
 
-/// Maximum number of unfinished digest jobs. Each leader requests one at a time, and every open
-/// view retains old row versions.
+/// Maximum number of unfinished digest jobs. A few are enough, because each leader requests one
+/// digest at a time. Each job's open view of the state keeps old row versions from being freed.
 const JOBS_MAX: usize = 4;
 /// A job is dropped if it has not been polled for this long.
 const JOB_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of recorded divergences: one for every possible group.
 const DIVERGENCES_MAX: usize = cluster_config::SHARDS_MAX as usize + 1;
 
-/// Failure reasons that mean the replica missed the index, so that the leader may retry with
-/// another one. They are sent between nodes and compared as text.
+/// The failure reasons that mean that the replica missed the requested index, so the leader may
+/// retry with another index. These strings are sent between nodes and compared as text.
 pub(super) const INDEX_PASSED: &str = "it is beyond that entry";
 pub(super) const INDEX_NOT_REACHED: &str = "it does not get to that entry";
 
@@ -45,7 +45,9 @@ pub(super) const INDEX_NOT_REACHED: &str = "it does not get to that entry";
 pub(super) struct DigestQuery {
     pub(super) group: GroupId,
     pub(super) index: u64,
-    /// Distinguishes comparisons at the same index, so that an idle group is read again each time.
+    /// Distinguishes comparisons at the same index. An idle group stays at one index, so without
+    /// this id a replica would answer a new comparison from its cache instead of reading the state
+    /// again.
     pub(super) comparison_id: u64,
 }
 
@@ -164,7 +166,8 @@ impl DigestService {
         DigestStatus::Pending
     }
 
-    /// Takes part in the comparisons of other nodes from now on.
+    /// Registers the RPC handlers through which this node takes part in the comparisons that other
+    /// nodes run.
     pub fn register_requests(&self, handlers: &RpcHandlers) {
         let digests = self.clone();
         handlers.register(move |_from, request: DigestRequest| ready(digests.answer(&request)));
@@ -363,7 +366,9 @@ impl DigestService {
     }
 }
 
-/// Only a group's replicas learn that a divergence is resolved, so a former replica forgets it.
+/// Forgets a group's divergence when this node's replica is removed. Otherwise the record would
+/// never be cleared, because only the group's current replicas are told when a divergence is
+/// resolved.
 impl ShardListener for DigestService {
     fn on_removed(&self, group: GroupId, _slots: Range<u16>) {
         self.0.divergences.lock().remove(&group);

@@ -28,8 +28,8 @@ use transport::{PublicCertificates, TlsError};
 
 /// How often to check whether this node is the leader and a certificate is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The delay after the first failed order. It doubles up to [`BACKOFF_MAX`], because CAs limit
-/// failed validations, to five per hour and name.
+/// The delay after the first failed order. It doubles with each further failure, up to
+/// [`BACKOFF_MAX`], because CAs allow only five failed validations per hour for each DNS name.
 const BACKOFF_MIN: Duration = Duration::from_secs(15 * 60);
 const BACKOFF_MAX: Duration = Duration::from_secs(12 * 60 * 60);
 /// The time allowed for the challenge responses to reach every node before validation starts.
@@ -93,8 +93,8 @@ impl AcmeRenewer {
             if !self.meta.is_leader() || !self.should_order() {
                 continue;
             }
-            // Boxed, because the library's futures are large and needed only about every two
-            // months.
+            // The ACME library's futures are large, and an order runs only about every two months.
+            // Box the future so that it takes up memory only during an order.
             let attempt = timeout(ORDER_TIMEOUT, Box::pin(self.order_certificate())).await;
             match attempt.unwrap_or(Err(AcmeError::Timeout)) {
                 Ok(()) => failures = 0,

@@ -1,5 +1,7 @@
-//! Determines the addresses that this node advertises: those in `[advertise]`, or else its listen
-//! addresses with a local IP address in place of a wildcard.
+//! Determines the addresses at which this node tells others to reach it.
+//!
+//! They are taken from the `[advertise]` section of the config. If that sets none, the node uses
+//! its listen addresses, and replaces a wildcard IP address with one of the machine's own.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
@@ -8,12 +10,12 @@ use runtime::config::{Config, InitialNode};
 
 use super::{IdentityError, KnownPeer};
 
-/// A documentation address (RFC 5737). Connecting a UDP socket to it sends nothing, but reveals the
-/// source address of the default route.
+/// An address that is reserved for documentation (RFC 5737). Connecting a UDP socket to it sends
+/// nothing, but reveals which local IP address the OS uses for the default route.
 const ROUTE_PROBE_ADDRESS: &str = "192.0.2.1:9";
 
-/// Returns the addresses, zone and weight with which this node enters a cluster. `route_to` is a
-/// node that it can already reach.
+/// Returns the addresses, zone and weight with which this node enters a cluster. `route_to` is the
+/// address of a node that this one can already reach, and is used to choose a local IP address.
 pub(super) fn for_new_node(
     config: &Config,
     route_to: Option<SocketAddr>,
@@ -27,9 +29,9 @@ pub(super) fn for_new_node(
 /// Returns the addresses to advertise for this run of the node, or `None` if they cannot be
 /// determined.
 ///
-/// Where the config sets no address, the IP address that the cluster already knows is kept as long
-/// as this machine still has it, because a machine may have several. Otherwise the route to a known
-/// node decides.
+/// A machine may have several IP addresses. If the config sets no address, the node keeps the IP
+/// address that the cluster already knows, as long as this machine still has it. Otherwise, the
+/// node uses the source address of its route to a known node.
 pub fn current(
     config: &Config,
     cluster: Option<&ClusterConfig>,
@@ -93,9 +95,12 @@ fn resolve_addresses(
     })
 }
 
-/// Returns the names for the node's client-facing certificate, besides the machine's local ones:
-/// the host of the advertised `client` address, the node's IP address (clients may use either), and
-/// `advertise.names`.
+/// Returns the names that the node's client-facing certificate must cover, in addition to the
+/// machine's local names.
+///
+/// They are the host of the advertised `client` address, the node's IP address, and
+/// `advertise.names`. Both the host and the IP address are included, because clients may connect to
+/// either.
 pub(super) fn certificate_names(
     config: &Config,
     client: &str,
@@ -117,7 +122,8 @@ fn is_local_ip(address: &IpAddr) -> bool {
     UdpSocket::bind((*address, 0)).is_ok()
 }
 
-/// Returns the local IP address that the OS would use to reach `route_to`, or the default route.
+/// Returns the local IP address that the OS would use to reach `route_to`. If `route_to` is `None`,
+/// returns the local address of the default route.
 fn source_ip(route_to: Option<SocketAddr>) -> Option<IpAddr> {
     let source_for = |target: &str| {
         let socket = UdpSocket::bind("0.0.0.0:0").ok()?;

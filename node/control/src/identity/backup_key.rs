@@ -1,5 +1,7 @@
-//! The backup key's file. The key itself is in the metadata group's state; the file is the copy
-//! that the operator stores elsewhere and passes to `restore` (decision 0058).
+//! Reads and writes the file that holds a copy of the backup key.
+//!
+//! The key itself is in the metadata group's state. The file is the copy that the operator stores
+//! elsewhere and passes to `restore` (decision 0058).
 
 use std::io;
 use std::path::Path;
@@ -33,7 +35,8 @@ fn read_if_present(path: &Path) -> Result<Option<BackupKey>, IdentityError> {
     }
 }
 
-/// The key for a new cluster: the one in this node's key file if there is one, else a random one.
+/// Returns the backup key for a new cluster. If this node has a key file, the key is read from it.
+/// Otherwise a random key is generated.
 ///
 /// # Errors
 /// When the file exists and cannot be used.
@@ -61,8 +64,8 @@ pub(super) fn export(config: &Config, key: &BackupKey) -> Result<bool, IdentityE
     write_private(&path, key.0.as_slice()).map(|()| true)
 }
 
-/// The key that this node encrypts backups with: the file that `backup.key` names if it exists,
-/// else the cluster's. Blocks on the disk.
+/// Returns the key that this node encrypts backups with. If `backup.key` names an existing file,
+/// the key is read from it. Otherwise the cluster's key is used. Blocks on the disk.
 ///
 /// # Errors
 /// When the named file cannot be used, or there is no key at all.
@@ -73,8 +76,10 @@ pub fn effective_key(config: &Config, cluster: &ClusterConfig) -> Result<BackupK
         return Ok(key);
     }
     let Some(key) = &cluster.admission.backup_key else { return read(&path) };
-    // A copy in the data directory would expose the backups there to a reader who lacks the node
-    // key. A cluster formed by files has no `init` to hand out the key, so it gets the copy anyway.
+    // If the node key was moved out of the data directory, do not write a copy of the backup key
+    // into that directory. Someone who has the directory but not the node key could use the copy to
+    // read the backups in it. A node of a static cluster writes the copy anyway: such a cluster
+    // never runs `init`, which is how the operator normally gets the key.
     let wants_copy =
         is_named || config.is_static_cluster() || node_key::is_in_data_directory(config);
     if wants_copy && export(config, key)? {

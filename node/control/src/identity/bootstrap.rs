@@ -56,7 +56,8 @@ impl BootstrapState {
         }
     }
 
-    /// Deletes the file after bootstrap, when the metadata group holds the CA's key.
+    /// Deletes the file with the bootstrap state. After the bootstrap, the file is no longer
+    /// needed, because the metadata group holds the CA's key.
     pub fn remove(config: &Config) {
         let path = IdentityPaths::in_data_dir(&config.data).bootstrap;
         if let Err(error) = std::fs::remove_file(&path)
@@ -105,8 +106,8 @@ pub fn init_cluster(
     })
 }
 
-/// Like [`init_cluster`]. With `key_file`, the cluster adopts the backup key in that file, and no
-/// key file is written.
+/// Like [`init_cluster`], but if `key_file` is given, the cluster uses the backup key in that file,
+/// and no new key file is written.
 ///
 /// # Errors
 /// As for [`init_cluster`], or if `key_file` cannot be used.

@@ -1,10 +1,10 @@
 //! Issues and renews this node's certificates under the cluster's CA.
 //!
-//! Every node has the CA's key from the metadata group's state and signs its own certificates. It
-//! always certifies the same key, because that key is its identity. Each file is replaced
-//! atomically, and the trusted CAs are written before the certificates, so the files are consistent
-//! at every moment. The nodes of a static cluster bring their own certificates, which are left
-//! alone.
+//! Every node has the CA's key from the metadata group's state and signs its own certificates. A
+//! node's new certificates are always for the same node key, because that key is the node's
+//! identity. Each file is replaced atomically, and the trusted CAs are written before the
+//! certificates, so the files are consistent at every moment. The nodes of a static cluster bring
+//! their own certificates, which this module does not touch.
 
 use std::fs;
 use std::time::Duration;
@@ -72,7 +72,8 @@ pub fn renew_if_due(
             trusted.iter().map(|(_, pem)| format!("{}\n", pem.trim_end())).collect();
         write_private(&files.ca, &bundle)?;
     }
-    // Certify the node's current address, even if the cluster config does not have it yet.
+    // Issue the certificate for the node's current address, even if the cluster config does not
+    // have that address yet.
     let advertised_addresses = addresses::current(config, Some(cluster), &[]);
     let advertised_addresses = advertised_addresses.as_ref().unwrap_or(&node.addresses);
     let names = addresses::certificate_names(config, &advertised_addresses.client, None);
@@ -87,7 +88,9 @@ pub fn renew_if_due(
         None => {
             let expires_at_ms = now_ms + millis(CERTIFICATE_LIFETIME);
             issue_certificates(config, cluster, ca, &names, now_ms, expires_at_ms)?;
-            // Never earlier than the renewal request, even if this node's clock is behind.
+            // Never record an issue time that is earlier than the operator's renewal request, even
+            // if this node's clock is behind. Otherwise the request would still look pending and
+            // cause another renewal.
             let issued_at_ms = now_ms.max(requested_at_ms.unwrap_or(0));
             let issuer = generation;
             let trusts = Vec::new();
@@ -127,8 +130,8 @@ fn issue_certificates(
     write_private(&files.client_certificate, &format!("{}{cross}", certified.client_pem))
 }
 
-/// Returns whether the certificate must be renewed: the CA was rotated, an operator requested it,
-/// or its expiry is too near or too far.
+/// Returns whether the certificate must be renewed. It must if the CA was rotated, if an operator
+/// requested a renewal, if it expires soon, or if its expiry is implausibly far in the future.
 fn needs_renewal(
     status: &CertificateStatus,
     generation: u32,
@@ -138,7 +141,8 @@ fn needs_renewal(
     status.issuer != generation
         || requested_at_ms.is_some_and(|requested_at_ms| requested_at_ms > status.issued_at_ms)
         || status.expires_at_ms < now_ms + millis(RENEW_BEFORE)
-        // Issued while this node's clock was ahead, so other nodes reject it as not yet valid.
+        // An expiry this far away means that the certificate was issued while this node's clock was
+        // ahead. Other nodes reject it as not yet valid.
         || status.expires_at_ms > now_ms + millis(CERTIFICATE_LIFETIME) + millis(CLOCK_SKEW_MAX)
 }
 

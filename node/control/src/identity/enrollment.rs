@@ -68,8 +68,9 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<JoinOutcome, Ide
         Some(rejoin_token) => {
             rejoin::quarantine_old_data(data)?;
             match request_admission(config, &rejoin_token, &key).await {
-                // The rejoin token has expired. Fall back to the caller's token, although the one
-                // that the node first joined with is rarely still valid.
+                // The cluster refused the stored rejoin token because it has expired, so fall back
+                // to the caller's token. If the caller still passes the token that the node first
+                // joined with, that token has probably expired too.
                 Err(IdentityError::Refused(_)) => {
                     (token.clone(), request_admission(config, token, &key).await?)
                 }
@@ -91,7 +92,8 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<JoinOutcome, Ide
     };
     contents.persist(data)?;
     rejoin::remove_token(data);
-    // The key is now part of the identity, so a leftover copy is harmless.
+    // The key is now stored in the identity directory. If this temporary copy cannot be removed, it
+    // does no harm, so ignore the error.
     let _ = std::fs::remove_file(data.join("joining.key"));
     Ok(JoinOutcome::Joined { node, cluster })
 }
@@ -142,7 +144,8 @@ async fn request_admission(
     }
 }
 
-/// Sends one join request. The outer error is final; the inner one is worth retrying.
+/// Sends one join request. An error in the outer `Result` is permanent. An error in the inner
+/// `Result` is temporary, so the caller should retry.
 async fn send_join_request(
     http: &Client,
     address: SocketAddr,

@@ -14,7 +14,7 @@ pub struct CertificateFile {
     pub kind: CertificateKind,
     /// Where it is.
     pub path: PathBuf,
-    /// Whether the node writes it. If not, the operator supplies it.
+    /// Whether the node writes this file itself. If not, the operator supplies the file.
     is_managed: bool,
 }
 
@@ -35,13 +35,14 @@ impl CertificateFile {
         ]
     }
 
-    /// Returns when this file expires if it contains `pem`, or `None` if that is not a list of
-    /// certificates.
+    /// Returns when the certificates in `pem`, the contents of this file, expire. Returns `None` if
+    /// `pem` is not a list of certificates.
     #[must_use]
     pub fn expiry(&self, pem: &[u8]) -> Option<CertificateExpiry> {
         let mut periods = transport::validity_periods(pem)?;
-        // After a CA rotation, the node's own certificate is followed by a cross-signed copy of the
-        // CA's. That copy expires with the CA, and renewing the node's certificate does not help.
+        // After a CA rotation, the file has the node's own certificate followed by a cross-signed
+        // copy of the CA's certificate. Ignore that copy here: it expires with the CA, and renewing
+        // the node's certificate would not extend it.
         if self.is_managed && self.kind != CertificateKind::Ca {
             periods.truncate(1);
         }
@@ -57,8 +58,10 @@ impl CertificateFile {
 
 /// The expiry times of the certificates that a node has loaded. Clones share them.
 ///
-/// They are kept in memory for two reasons. The node must report its status while its disk hangs,
-/// and it goes on presenting an old certificate if it cannot load the file that replaces it.
+/// The times are kept in memory instead of being read from the files, for two reasons. First, the
+/// node must be able to report its status while its disk hangs. Second, a file may differ from the
+/// certificate in use: if the node cannot load a replaced file, it keeps presenting the old
+/// certificate.
 #[derive(Clone)]
 pub struct LoadedCertificates {
     files: Arc<[CertificateFile; 3]>,

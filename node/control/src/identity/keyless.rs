@@ -1,8 +1,9 @@
-//! Identities without keys and certificates, for embedded nodes.
+//! Creates node identities that have no keys or certificates, for embedded nodes.
 //!
 //! A simulated cluster should form as a real one does: one node creates it, and the others join.
-//! Its transport needs no TLS, and generating a key would make a run depend on more than its seed.
-//! These functions therefore write only the files that tell a node who it is and whom it knows.
+//! But the simulated transport needs no TLS, and generating a random key would mean that a run no
+//! longer depends only on its seed. These functions therefore write only the files that give a node
+//! its identity and its initial peers.
 
 use cluster_config::{AdmissionState, ClusterConfig, JoinToken, NodeId, NodeSpec};
 use runtime::config::{Config, IdentityPaths};
@@ -29,7 +30,7 @@ pub fn init_cluster(config: &Config, token: JoinToken) -> Result<(), IdentityErr
     write_private(&IdentityPaths::in_data_dir(&config.data).bootstrap, &text)
 }
 
-/// Returns what the node of `config` says about itself when it asks to join.
+/// Returns the description of the node of `config` that goes into its join request.
 ///
 /// # Errors
 /// If the node has no address.

@@ -40,8 +40,8 @@ use super::{IdentityError, JOIN_TOKEN_TTL, JoinToken, KnownPeer, load_peer_ident
 
 /// The file that holds the join token while a rejoin is in progress.
 pub(super) const TOKEN_FILE: &str = "returning.token";
-/// How long to try to reach the metadata group's leader: longer than an election. The next start
-/// tries again.
+/// How long to try to reach the metadata group's leader. This is longer than an election takes. If
+/// the time runs out, the node tries again at its next start.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after trying every peer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -175,7 +175,9 @@ async fn request_replacement_token(
             .iter()
             .map(|(node, info)| (node.0, vec![info.addresses.peer.clone()]))
             .collect(),
-        // The join that follows needs DNS anyway, so it is better to fail before anything changes.
+        // Configure no fallback addresses for peers whose names do not resolve. The join that
+        // follows needs DNS anyway, so if DNS is down, it is better to fail now, before anything
+        // has changed.
         fallbacks: Default::default(),
         // Skip the incarnation check: a node whose disk was rolled back must also be able to
         // request its replacement.
@@ -193,8 +195,8 @@ async fn request_replacement_token(
     propose_via_peers(&peers, &others, &command).await.map(|()| token)
 }
 
-/// Forwards `command` to each peer in turn until the metadata group has applied it. It may be
-/// applied more than once.
+/// Forwards `command` to each peer in turn until the metadata group has applied it. Because of
+/// these retries, the command may be applied more than once.
 async fn propose_via_peers(
     peers: &PeerClient,
     others: &[u64],
@@ -226,7 +228,8 @@ async fn propose_via_peers(
 pub(super) fn quarantine_old_data(data: &Path) -> Result<(), IdentityError> {
     quarantine_if_present(data, disk::JOURNAL_DIR)?;
     quarantine_if_present(data, disk::TABLES_DIR)?;
-    // The index tracks its position in the quarantined tables, so it is rebuilt from the new ones.
+    // The search index records how far it has indexed the old tables, which are now quarantined.
+    // Delete the index, so that it is rebuilt from the new tables.
     let index = data.join("search");
     match fs::remove_dir_all(&index) {
         Err(source) if source.kind() != ErrorKind::NotFound => {

@@ -1,8 +1,9 @@
 //! The background task that keeps this node's TLS certificates current.
 //!
-//! It renews them, follows CA rotations, and reports their status to the metadata group. It also
-//! reloads the client listener and the peer transport, which use new certificates from the next
-//! handshake on. That includes the public ACME certificate and files that an external tool renews.
+//! The task renews the certificates, follows CA rotations, and reports the certificates' status to
+//! the metadata group. It also loads changed certificates into the client listener and the peer
+//! transport, which use them from the next handshake on. This reloading also covers the public ACME
+//! certificate, and certificate files that an external tool renews.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +20,11 @@ use transport::{BrowserIdentity, ServerIdentity, peer};
 use super::certificates::{RenewalResult, renew_if_due};
 use super::{LoadedCertificates, acme};
 
-/// How often to check expiry and the files while the cluster config is unchanged. Hourly is enough,
-/// because renewal starts thirty days before expiry, also with external tools.
+/// How often to check for upcoming expiry and for changed files while the cluster config does not
+/// change.
+///
+/// Hourly is enough, because both the node and external tools renew a certificate thirty days
+/// before it expires.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60 * 60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -148,7 +152,8 @@ impl CertificateRenewer {
                 biased;
                 () = stop.cancelled() => return,
                 _ = tokio::time::timeout(delay, config_watch.changed()) => {}
-                // A certificate issued before a clock step may be expired or not yet valid.
+                // Check again if the wall clock jumps. A certificate that was issued before the
+                // jump may now be expired or not yet valid.
                 () = wait_for_clock_step(&*self.clock, now, read_at) => {}
             }
         }
@@ -175,8 +180,9 @@ impl CertificateRenewer {
                 "updated this node's certificates"
             );
         }
-        // Reload before reporting to the cluster, and on every check, because an external tool
-        // replaces the files without notice.
+        // Reload the files before reporting their status to the cluster. Do so on every check, even
+        // if this node renewed nothing, because an external tool may replace the files without
+        // telling the node.
         if let Err(error) = self.endpoints.reload(loaded) {
             tracing::error!(%error, "cannot load the TLS certificate files; will retry");
             return RETRY_INTERVAL;
@@ -189,8 +195,10 @@ impl CertificateRenewer {
         }
     }
 
-    /// Returns whether the cluster has an outdated status for this node, or a CA rotation that
-    /// waits for no node still needs a report to advance.
+    /// Returns whether this node must report its certificate status to the metadata group.
+    ///
+    /// It must if the cluster has an outdated status for it. It also must if a CA rotation is no
+    /// longer waiting for any node, because the rotation only advances when a report arrives.
     fn needs_report(&self, cluster: &ClusterConfig, status: &CertificateStatus) -> bool {
         let trust = &cluster.admission.trust;
         let stuck = trust.rotation.is_some() && cluster.rotation_waits_for().is_empty();

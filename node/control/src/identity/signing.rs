@@ -1,10 +1,10 @@
-//! Requests signed with the node's key file, which authorize a local administrator who is not an
-//! operator.
+//! Signs and verifies requests with the node's key file. The signature authorizes a local
+//! administrator who is not an operator.
 //!
-//! A process that can read the key file may open an operator claim, which recovers a cluster that
-//! has no operator left, and may call the protected routes of the operations port. Every local
-//! process can reach that port, so these requests carry an HMAC keyed with the file. Neither the
-//! file nor the claim's secret is sent.
+//! A process that can read the key file may do two things. It may open an operator claim, which
+//! recovers a cluster that has no operator left. It may also call the protected routes of the
+//! operations port. Every local process can reach that port, so these requests carry an HMAC keyed
+//! with the file. Neither the file nor the claim's secret is sent.
 
 use std::fs;
 use std::path::PathBuf;
@@ -24,7 +24,8 @@ use super::{CLAIM_TTL, IdentityError, NodeIdentity, generate_claim_secret, sha25
 const CLAIM_DOMAIN: &[u8] = b"synod/claim/1";
 /// The domain separator of the HMAC in a request token.
 const REQUEST_DOMAIN: &[u8] = b"synod/request/1";
-/// How long a request token is valid, which limits replays. Caller and node share a system clock.
+/// How long a request token is valid. The short lifetime limits replay attacks. It needs no margin
+/// for clock skew, because the caller and the node use the same system clock.
 const REQUEST_TTL: Duration = Duration::from_secs(10);
 
 /// An operator claim signed with the node's key: the body of `POST /claim` on the operations port.

@@ -1,5 +1,7 @@
-//! What the metadata group's leader needs to know about backups: a split must wait for one, and a
-//! node must not leave with the newest.
+//! Lets the metadata group's leader ask nodes about their backups.
+//!
+//! The leader needs this for two rules: a split must wait for a running backup to finish, and a
+//! node must not leave the cluster while it has the newest backup.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -14,10 +16,10 @@ use shard::routing::rpc::{PeerRequest, RpcHandlers};
 
 use super::MembershipController;
 
-/// How long a node may take to answer from memory.
+/// The timeout for asking a node about its backups. The node answers from memory.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The backups of one node.
+/// The state of one node's backups.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct BackupState {
     /// Whether the node is taking a backup.
@@ -32,7 +34,8 @@ pub trait LocalBackups: Send + Sync {
     fn state(&self) -> BackupState;
     /// Starts a backup, unless one is running or has just failed.
     fn start(&self);
-    /// Writes the rows and assets of lost `shards`, given with their slots, from the newest backup.
+    /// Restores the rows and assets of the lost `shards` from the newest backup. Each shard is
+    /// given with its slots.
     fn restore_shards(
         &self,
         shards: BTreeMap<GroupId, Range<u16>>,
@@ -48,7 +51,7 @@ impl PeerRequest for BackupStateRequest {
 }
 
 impl MembershipController {
-    /// Answers the questions of the metadata group's leader from now on.
+    /// Registers the RPC handlers that answer backup requests from the metadata group's leader.
     pub fn register_handlers(&self, handlers: &RpcHandlers) {
         let backups = Arc::clone(&self.backups);
         handlers.register(move |_from, _: BackupStateRequest| ready(backups.state()));
@@ -62,11 +65,12 @@ impl MembershipController {
         self.peers.request(node, &BackupStateRequest {}, QUERY_TIMEOUT).await.ok()
     }
 
-    /// Returns whether the reachable node `leaving` can go without taking the newest backup along.
-    /// If it cannot, starts a backup here.
+    /// Returns whether the reachable node `leaving` can be removed without the cluster losing its
+    /// newest backup. If it cannot, starts a backup on this node.
     ///
-    /// `newest_before` is this node's newest backup when it learned that the node is leaving. One
-    /// that was taken since then suffices, whatever the two clocks say.
+    /// `newest_before` is the start time of the newest backup that this node had when it learned
+    /// that the other node is leaving. Any backup that this node has taken since then is new
+    /// enough, even if the clocks of the two nodes disagree.
     pub(super) async fn secure_backup(&self, leaving: NodeId, newest_before: Option<u64>) -> bool {
         let Some(theirs) = self.backup_state(leaving).await else { return false };
         let own = self.backups.state();

@@ -1,5 +1,5 @@
-//! Keeps this node's [`Capacity`] in the cluster config current, so that the planner avoids and
-//! relieves a full disk.
+//! Keeps this node's [`Capacity`] in the cluster config up to date, so that the planner places no
+//! shards on a full disk and moves shards away from it.
 
 use std::time::Duration;
 
@@ -8,15 +8,18 @@ use tokio::time::{Instant, sleep};
 
 use super::{MembershipController, RECONCILE_INTERVAL};
 
-/// How long less room must last before it is reported. Compaction makes free space fluctuate.
+/// How long the capacity must stay worse than the reported one before the change is reported.
+/// Compaction makes free space fluctuate.
 const WORSE_AFTER: Duration = Duration::from_secs(5);
-/// How long more room must last.
+/// How long the capacity must stay better than the reported one before the change is reported.
 const BETTER_AFTER: Duration = Duration::from_secs(30);
-/// What a node needs besides its reserve and the arriving shards: new journal segments.
+/// The free space that a node needs for new journal segments, in addition to its disk reserve and
+/// the space for arriving shards.
 const HEADROOM_BYTES: u64 = 64 << 20;
 
 impl MembershipController {
-    /// Never returns.
+    /// Checks the free disk space periodically, and reports lasting changes of this node's capacity
+    /// to the metadata group. Never returns.
     pub(super) async fn report_capacity(self) {
         let mut agreed_at = Instant::now();
         loop {

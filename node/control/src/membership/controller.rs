@@ -1,8 +1,9 @@
 //! The control loop of the metadata group's leader.
 //!
-//! It marks nodes as lost when they have been unreachable for too long and as ready when they
-//! return, and proposes the planner's next splits and moves. It removes a decommissioned node only
-//! after its clients have left and other nodes have its assets and a backup as new as its own.
+//! It marks nodes as lost when they have been unreachable for too long, and as ready when they
+//! return. It also proposes the planner's next splits and moves. It removes a decommissioned node
+//! only after the node's clients have left, other nodes have copies of its assets, and another node
+//! has a backup that is at least as new as the leaving node's.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,18 +17,25 @@ use super::split::plan_split_between_backups;
 use super::stuck_moves::StuckMoves;
 use super::{MembershipController, RECONCILE_INTERVAL};
 
-/// The period over which a draining or decommissioned node redirects its connections: long enough
-/// not to burden the other nodes, short enough for an operator to wait.
+/// The period over which a draining or decommissioned node redirects its clients.
+///
+/// It is long enough that the reconnecting clients do not overload the other nodes, and short
+/// enough for an operator to wait.
 pub const DRAIN_PERIOD: Duration = Duration::from_secs(20);
-/// How long to wait for the assets of a leaving node that is unreachable. Long enough for a
-/// restart.
+/// How long a leaving node may be unreachable before it is removed even though its assets have not
+/// been copied. This is long enough for the node to restart.
 const ASSET_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long one round may scan for those assets. A page that is cut off is read again, so this must
-/// allow for a low-priority query to a busy node.
+/// How long one round of the control loop may spend scanning for the assets of a leaving node.
+///
+/// The scan reads the asset records in pages. If the time runs out in the middle of a page, the
+/// next round reads that page again. For the scan to make progress, the limit must be long enough
+/// for one low-priority query to a busy node.
 const ASSET_SCAN_TIME: Duration = Duration::from_secs(5);
 
-/// The time since which each unreachable node has been unreachable from this leader. A new leader
-/// restarts the count, so a node is marked as lost late rather than early.
+/// For each node that this leader cannot reach, the time since which it has been unreachable.
+///
+/// A new leader starts counting from zero. So a leader change can only delay marking a node as
+/// lost, and never makes it happen too early.
 #[derive(Default)]
 struct UnreachableNodes(BTreeMap<NodeId, Instant>);
 
@@ -41,9 +49,11 @@ struct DecommissionProgress {
     since: Instant,
     /// When the node was last reachable. Initially `since`.
     last_reachable: Instant,
-    /// The node's assets in all slots before this one have enough other replicas.
+    /// The slot at which the asset scan resumes. In all earlier slots, the leaving node's assets
+    /// have enough replicas on other nodes.
     next_slot: u16,
-    /// This leader's newest backup when the node was first ready to be removed.
+    /// The start time of the newest backup that this leader had when the node first became ready
+    /// for removal. The outer `Option` is `None` until then.
     newest_backup_before: Option<Option<u64>>,
 }
 
@@ -79,8 +89,10 @@ impl MembershipController {
         }
     }
 
-    /// Drops the removal of any node whose assets have too few other replicas, unless the node has
-    /// been unreachable for [`ASSET_WAIT_TIMEOUT`].
+    /// Postpones the removal of a node whose assets have too few replicas on other nodes, by
+    /// dropping its `RemoveNode` from `commands`.
+    ///
+    /// A node that has been unreachable for [`ASSET_WAIT_TIMEOUT`] is removed regardless.
     async fn defer_removals_for_assets(
         &self,
         decommissions: &mut Decommissions,
@@ -101,8 +113,8 @@ impl MembershipController {
         }
     }
 
-    /// Drops the removal of any reachable node that has the newest backup, until this node has taken
-    /// another.
+    /// Postpones the removal of a reachable node that has the cluster's newest backup, by dropping
+    /// its `RemoveNode` from `commands` until this node has taken a new backup.
     async fn defer_removals_for_backups(
         &self,
         decommissions: &mut Decommissions,
@@ -144,8 +156,11 @@ impl MembershipController {
     }
 }
 
-/// Returns the commands to propose now. Node state changes come first, and nothing is planned
-/// while any is pending. A split comes before moves, so that they copy the smaller shards.
+/// Returns the commands to propose now.
+///
+/// If any node's state must change, those commands are returned first, and no split or move is
+/// planned yet. A split is proposed before moves, so that the moves copy the smaller shards that
+/// result from it.
 async fn next_commands(
     config: &ClusterConfig,
     tracker: &mut UnreachableNodes,
@@ -198,7 +213,8 @@ impl UnreachableNodes {
 }
 
 impl Decommissions {
-    /// Drops the removal of any node that may still have clients.
+    /// Postpones the removal of a node that may still have clients, by dropping its `RemoveNode`
+    /// from `commands`.
     fn defer_removals_for_clients(
         &mut self,
         config: &ClusterConfig,
@@ -247,8 +263,8 @@ fn next_state(
             Some(NodeState::Lost)
         }
         NodeState::Lost if unreachable_for.is_zero() => Some(NodeState::Ready),
-        // A leaving node leaves whether or not it is reachable, and a joining node marks itself as
-        // ready.
+        // The leader changes no other states. A leaving node is removed whether or not it is
+        // reachable, so it is never marked as lost. A joining node marks itself as ready.
         _ => None,
     }
 }

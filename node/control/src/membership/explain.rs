@@ -13,7 +13,8 @@ use cluster_config::{
 
 use crate::digest::Divergence;
 
-/// A replica may lag by this many entries, a few busy batches, before it is reported.
+/// A replica is reported as lagging only if it is behind by more than this many entries. That is
+/// about a few batches of a busy group.
 const LAG_ENTRIES_MAX: u64 = 1024;
 
 /// What the queried node knows about one group.
@@ -25,17 +26,19 @@ pub struct GroupFacts<'a> {
     pub config: &'a ClusterConfig,
     /// The queried node.
     pub local_node: NodeId,
-    /// The nodes that it can reach, including itself.
+    /// The nodes that the queried node can reach, including itself.
     pub reachable: BTreeSet<NodeId>,
-    /// The leader that it knows of.
+    /// The group's leader, as far as the queried node knows.
     pub leader: Option<NodeId>,
-    /// The voters according to its replica. During joint consensus, both the old and the new ones.
+    /// The voters according to the queried node's replica. During joint consensus, this includes
+    /// both the old and the new voters.
     pub voters: BTreeSet<NodeId>,
-    /// The voters that lack entries and store none. Only the leader knows this.
+    /// The voters that are behind the leader and are not storing new entries. Only the leader knows
+    /// this.
     pub stalled_voters: BTreeSet<NodeId>,
     /// Whether a joint consensus change is in progress.
     pub changing: bool,
-    /// The last index in its log.
+    /// The last index in the queried node's log.
     pub last_index: u64,
     /// The last log index that was applied.
     pub applied_index: u64,
@@ -269,7 +272,8 @@ impl GroupFacts<'_> {
         }
         if self.leader.is_none() {
             let (verdict, mut details, next) = self.explain_missing_leader(&unreachable);
-            // A damaged journal may be why this node does not vote.
+            // Add the local disk damage to the evidence, because a damaged journal may be the
+            // reason why this node does not vote.
             details.extend(
                 self.damage.iter().map(|damage| format!("node {}: {damage}", self.local_node)),
             );
@@ -319,7 +323,8 @@ impl GroupFacts<'_> {
         Some((Verdict::DiskFull, details, show_node_command(first)))
     }
 
-    /// Checks for reachable voters that store no entries for a reason other than a full disk.
+    /// Checks for reachable voters that have stopped storing entries although their disk is not
+    /// full.
     fn check_stalled_voters(&self) -> Finding {
         let stalled = self.stalled_voters.intersection(&self.reachable).copied();
         let stalled: Vec<NodeId> = stalled.filter(|node| !self.full_disks.contains(node)).collect();
@@ -492,7 +497,7 @@ impl GroupFacts<'_> {
         Some((Verdict::Moving, vec![summary], None))
     }
 
-    /// Checks whether a group that is not moving should be.
+    /// Checks whether a group that is not moving needs to be moved.
     fn check_pending_move(&self) -> Finding {
         if let Some(to) = self.planned_voters() {
             let mut details = vec![format!(

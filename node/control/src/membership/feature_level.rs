@@ -11,18 +11,21 @@ use tokio::time::Instant;
 use super::{MembershipController, RECONCILE_INTERVAL};
 use crate::upgrade;
 
-/// How long all nodes must have supported a higher level. Until then, the upgrade can be rolled
-/// back to the previous release.
+/// How long all nodes must have supported a higher level before the cluster's level is raised.
+/// Until then, the upgrade can be rolled back to the previous release.
 pub(crate) const ROLLBACK_GRACE_PERIOD: Duration = Duration::from_secs(5 * 60);
 
-/// A higher level that all nodes support, and since when this leader has seen that. A new leader
-/// restarts the count, so the level rises late rather than early.
+/// A higher feature level that all nodes support, and the time at which this leader first saw that
+/// they do.
+///
+/// A new leader starts the grace period again. So a leader change can only delay raising the level,
+/// and never makes it happen too early.
 #[derive(Default)]
 struct GraceTimer(Option<(FeatureLevel, Instant)>);
 
 impl GraceTimer {
-    /// Records the highest level that all nodes support (`common`), and returns it once it has
-    /// exceeded `level` for `grace`.
+    /// Records the highest level that all nodes support (`common`). Returns that level once it has
+    /// been higher than `level` for the duration `grace`.
     fn observe(
         &mut self,
         level: FeatureLevel,

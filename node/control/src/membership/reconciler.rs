@@ -9,8 +9,8 @@ use raft::{Group, GroupStatus, MembershipProgress, Network, NodeId, TargetMember
 
 use super::{MembershipController, RECONCILE_INTERVAL, target_membership};
 
-/// The delay before retrying a step that could not be taken, because a replica must catch up or
-/// this node lost leadership.
+/// The delay before retrying a step that could not be taken. A step fails in this way if a replica
+/// must first catch up, or if this node has lost leadership.
 pub(super) const STEP_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a removed node stays a learner of the metadata group, so that it learns of its removal.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -48,8 +48,10 @@ impl MembershipController {
         if !matches_target(&status, &target) {
             return self.step_membership(group, &status, &target).await;
         }
-        // The new group inherits the membership and is placed on the parent's voters, so a split
-        // waits until a cancelled move is rolled back.
+        // Split only once the group's actual membership matches the target. The new group inherits
+        // the parent's actual membership, but the cluster config will list it with the parent's
+        // configured voters, so the two must be equal. For example, after a move was cancelled, the
+        // split waits until the move has been rolled back.
         if let Some(split) = self.pending_split(group, config) {
             return self.propose_split(group, &split).await;
         }
@@ -71,7 +73,8 @@ impl MembershipController {
         if group.id().is_meta() && !status.learners.iter().all(is_in_target) {
             tokio::time::sleep(REMOVAL_GRACE_PERIOD).await;
         }
-        // The local config may be stale, and an old target must not undo a newer one.
+        // Read the latest cluster config first. The local copy may be stale, and a step towards an
+        // outdated target could undo a step that was taken towards a newer one.
         let Some(config) = self.latest_config().await else { return STEP_RETRY_INTERVAL };
         let progress = group.step_membership(target_membership(&config, group.id())).await;
         tracing::debug!(group = %group.id(), ?progress, "membership change step");
@@ -90,9 +93,11 @@ impl MembershipController {
         Some(self.meta.config())
     }
 
-    /// Sets the group's preferred leader. If the preference has just changed, transfers leadership
-    /// at once, unless the new leader's disk is slow or full. Otherwise the `raft` crate transfers
-    /// it once the preferred node has been available for a while.
+    /// Sets the group's preferred leader.
+    ///
+    /// If the preference has just changed, this function transfers leadership at once, unless the
+    /// preferred node's disk is slow or full. In all other cases, the `raft` crate transfers
+    /// leadership once the preferred node has been available for a while.
     async fn update_preferred_leader(
         &self,
         group: &Group,
@@ -119,7 +124,7 @@ impl MembershipController {
         let replicas = status.voters.iter().copied().collect();
         let finish = Command::FinishMove { group: group.id(), replicas };
         if let Some(Outcome::Refused(refusal)) = self.propose(&finish).await {
-            // The target has changed in the meantime.
+            // The move's target voters have changed since this node read the cluster config.
             tracing::info!(group = %group.id(), %refusal, "the metadata group refused to finish a move");
         }
     }

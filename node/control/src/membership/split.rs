@@ -15,8 +15,9 @@ use super::reconciler::STEP_RETRY_INTERVAL;
 
 /// Returns the next automatic split, unless a reachable node is taking a backup.
 ///
-/// A split makes a backup start again. Shards grow at the same rate and so are split at about the
-/// same time, which would use up the backup's attempts.
+/// A split forces a running backup to restart, and a backup has a limited number of attempts.
+/// Shards grow at the same rate, so they all become due for a split at about the same time. That
+/// series of splits would use up all of the backup's attempts.
 pub(super) async fn plan_split_between_backups<F: Future<Output = bool>>(
     config: &ClusterConfig,
     is_reachable: impl Fn(NodeId) -> bool,
@@ -45,8 +46,8 @@ impl MembershipController {
             tracing::info!(group = %group.id(), %error, "cannot propose a shard split; will retry");
             return STEP_RETRY_INTERVAL;
         }
-        // A further entry tells the followers that the split is committed, without waiting for a
-        // heartbeat.
+        // Propose one more entry. Replicating it tells the followers that the split is committed,
+        // so they need not wait for a heartbeat.
         if let Err(error) = group.propose(proto::encode_outbox_done(0)).await {
             tracing::debug!(group = %group.id(), %error, "cannot propose the entry after a split; followers learn of the commit from \
                  the next heartbeat");

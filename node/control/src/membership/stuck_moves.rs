@@ -1,7 +1,9 @@
-//! Gives up a move that takes far longer than its size explains, so that it does not block others.
+//! Abandons a shard move that takes far longer than expected for the shard's size, so that it does
+//! not block other moves.
 //!
-//! The receiving node is marked in the cluster config. The planner then chooses another node or keeps
-//! the old voters, and `synod health` reports the mark. The node is tried again later.
+//! To abandon a move, the leader marks the receiving node with `failed_move` in the cluster config.
+//! The planner then chooses another node or keeps the old voters, and `synod health` reports the
+//! mark. The mark is cleared after a while, so that the node is tried again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,24 +11,27 @@ use std::time::Duration;
 use cluster_config::{ClusterConfig, Command, GroupId, NodeId};
 use tokio::time::Instant;
 
-/// The time that the move of an empty shard may take.
+/// The timeout for moving an empty shard. A larger shard gets additional time for copying its data.
 const MOVE_TIMEOUT_MIN: Duration = Duration::from_secs(60);
-/// A move may be this many times slower than `storage.snapshot_bytes_per_s` allows.
+/// A move counts as stuck only if it copies the shard this many times more slowly than
+/// `storage.snapshot_bytes_per_s` allows.
 const SLOWDOWN_MAX: u64 = 64;
 /// How long a node gets no replicas after a move to it was given up.
 const RETRY_AFTER: Duration = Duration::from_secs(5 * 60);
 
-/// What the metadata group's leader has seen. A new leader restarts the counts.
+/// The timers with which the metadata group's leader detects stuck moves. A new leader starts them
+/// from zero.
 #[derive(Default)]
 pub(super) struct StuckMoves {
-    /// Since when each node has been receiving each group.
+    /// For each move in progress, the time since which the node has been receiving the group.
     receiving: BTreeMap<(GroupId, NodeId), Instant>,
-    /// Since when each node has been marked.
+    /// For each node that is marked with a failed move, the time since which it has been marked.
     marked: BTreeMap<NodeId, Instant>,
 }
 
 impl StuckMoves {
-    /// Updates the times, and returns the commands that mark or clear nodes.
+    /// Updates the timers. Returns the commands that mark a node whose move is stuck, or that clear
+    /// such a mark.
     pub(super) fn check(
         &mut self,
         config: &ClusterConfig,
@@ -38,7 +43,8 @@ impl StuckMoves {
         let mut commands = Vec::new();
         for group in config.groups() {
             let voters = config.replicas(group);
-            // Without a quorum no move succeeds, and that is not the receiver's fault.
+            // If the group has no quorum, no move can succeed. That is not the fault of the
+            // receiving node, so do not time the move.
             if voters.iter().filter(|node| is_reachable(**node)).count() * 2 <= voters.len() {
                 continue;
             }

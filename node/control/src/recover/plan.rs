@@ -1,8 +1,9 @@
 //! Chooses the newest copy of every slot among the replicas of surviving nodes and a backup.
 //!
-//! The choice is made for each slot, because the copies may be from before and after a split. A
-//! group that was split off has every entry of its parent that concerns its slots, and a higher id.
-//! Copies of one slot are therefore ordered by group, and within a group by Raft's rule.
+//! The choice is made per slot, because some copies may be from before a split and others from
+//! after it. A group that was split off has a higher id than its parent, and includes every entry
+//! of the parent that concerns its slots. Copies of one slot are therefore ordered by group id
+//! first. Within a group, they are ordered as Raft orders logs: by last term, then by last index.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -79,8 +80,8 @@ mod tests {
         ShardCopy { source, history_epoch: 0, group, slots, term, index }
     }
 
-    /// Returns the sources of shard 1 (slots 0 to 9) and shard 2 (10 to 19), each `None` if it is
-    /// incomplete.
+    /// Returns the sources that the plan chooses for shard 1 (slots 0 to 9) and for shard 2 (slots
+    /// 10 to 19). A shard's entry is `None` if some of its slots have no copy.
     fn sources(copies: &[ShardCopy]) -> Vec<Option<Vec<CopySource>>> {
         let plans = plan_shards(&[(1, 0..10), (2, 10..20)].into(), copies);
         let sources = |plan: &ShardPlan| {

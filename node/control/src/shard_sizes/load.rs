@@ -1,4 +1,5 @@
-//! Finds the shards that are under lasting load in two places, from a sample of their messages.
+//! Samples the messages of each shard to find shards whose slots can be divided into two halves
+//! that are both under sustained load.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,12 +14,12 @@ use tokio::time::Instant;
 
 /// The period over which a rate is measured.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Load is lasting after this many busy windows in a row.
+/// Load counts as sustained after this many busy windows in a row.
 const BUSY_WINDOWS_MIN: u32 = 6;
-/// Samples per window at the rate at which a shard is busy. Each half's rate is then known to
-/// within about a tenth.
+/// The number of samples per window when a shard's message rate is exactly the busy threshold. This
+/// many samples give the rate of each half to within about 10%.
 const SAMPLES_AT_THRESHOLD: u64 = 500;
-/// Further samples of a window are dropped, which understates the load.
+/// Maximum number of samples per window. Further samples are dropped, which understates the load.
 const SAMPLES_MAX: usize = 8192;
 
 /// The slot and the sender of a message.
@@ -43,12 +44,13 @@ impl LoadSampler {
         (self.busy_rate * WINDOW.as_secs() / SAMPLES_AT_THRESHOLD).max(1)
     }
 
-    /// Stops sampling the shards that are not `led`.
+    /// Stops sampling the shards for which `is_led` returns `false`.
     pub(super) fn retain(&self, is_led: impl Fn(&GroupId) -> bool) {
         self.samples.lock().retain(|group, _| is_led(group));
     }
 
-    /// Starts a new window of `group`, and returns the samples of the last.
+    /// Starts a new sampling window for `group`, and returns the samples of the window that has
+    /// just ended.
     fn restart(&self, group: GroupId) -> Vec<Sample> {
         self.samples.lock().insert(group, Vec::new()).unwrap_or_default()
     }
@@ -57,7 +59,8 @@ impl LoadSampler {
 impl ShardListener for LoadSampler {
     fn on_batch(&self, batch: &EventBatch<'_>) {
         for event in batch.events {
-            // The hash chain is random, and the same in every run of a simulation.
+            // Use the message's hash chain value to choose the samples: it looks random, but is the
+            // same in every run of a simulation.
             if let ShardEvent::Message { message, .. } = event
                 && let [a, b, c, d, ..] = message.chain.0
                 && u64::from(u32::from_le_bytes([a, b, c, d])).is_multiple_of(self.stride())
@@ -76,7 +79,7 @@ pub(super) struct LoadTracker {
     slots: Range<u16>,
     window_start: Instant,
     busy_windows: u32,
-    /// The slot that divides the load, as found when it became lasting.
+    /// The slot that divides the load into two halves. Set once the load is sustained.
     boundary: Option<u16>,
 }
 
@@ -86,12 +89,13 @@ impl LoadTracker {
         Self { group, slots, window_start: Instant::now(), busy_windows: 0, boundary: None }
     }
 
-    /// Returns the slot that divides the shard into two busy halves, if its load is lasting.
+    /// Returns the slot that divides the shard into two busy halves, or `None` if the load is not
+    /// sustained.
     pub(super) fn boundary(&self) -> Option<u16> {
         self.boundary
     }
 
-    /// Ends the window if it is over.
+    /// If the current sampling window has elapsed, evaluates its samples and starts the next one.
     pub(super) fn update(&mut self, sampler: &LoadSampler) {
         let elapsed = self.window_start.elapsed();
         if elapsed < WINDOW {
@@ -106,15 +110,20 @@ impl LoadTracker {
             return;
         }
         self.busy_windows += 1;
-        // Each change of the boundary is a report, so it follows the load only once a minute.
+        // Every change of the boundary causes a report to the metadata group, so update the
+        // boundary only once a minute.
         if self.busy_windows.is_multiple_of(BUSY_WINDOWS_MIN) {
             self.boundary = Some(halves.boundary);
         }
     }
 }
 
-/// Divides the samples as evenly as possible, leaving out the most frequent sender's. One
-/// conversation is in one slot, so it cannot load both halves either. The "bytes" of the result are samples.
+/// Finds the slot that divides the samples most evenly. The result reuses the type for shard sizes,
+/// but here its "bytes" fields count samples.
+///
+/// The samples of the most frequent sender are left out, so that a single sender cannot make both
+/// halves look busy. A single conversation cannot do that either, because all of its messages are
+/// in one slot.
 fn divide(slots: &Range<u16>, samples: &[Sample]) -> Halves {
     let mut by_sender: BTreeMap<&UserId, usize> = BTreeMap::new();
     samples.iter().for_each(|(_, sender)| *by_sender.entry(sender).or_default() += 1);
@@ -135,11 +144,14 @@ mod tests {
     use super::*;
 
     const GROUP: GroupId = GroupId(1);
-    /// At this rate, every message is sampled, and a window is busy with 50 in each half.
+    /// With this threshold, every message is sampled, and a window counts as busy if each half of
+    /// the slots has 50 messages.
     const BUSY_RATE: u32 = 10;
 
-    /// Returns the boundary after each of `windows`. Message `n` of a window has the slot and the
-    /// sender `message(n)`.
+    /// Runs one sampling window for each element of `windows`, which is the number of messages in
+    /// that window. Returns the boundary after each window.
+    ///
+    /// `message(n)` gives the slot and the sender of a window's message `n`.
     async fn boundaries(windows: &[u16], message: fn(u16) -> (u16, u16)) -> Vec<Option<u16>> {
         let sampler = LoadSampler::new(BUSY_RATE);
         let mut tracker = LoadTracker::start(&sampler, GROUP, 0..1000);

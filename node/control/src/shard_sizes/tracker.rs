@@ -1,5 +1,7 @@
-//! A leader's estimate of its shard's size: the last scan, plus the bytes of messages that were
-//! stored since, less those erased. Other rows count from the next scan on. Does no IO.
+//! Estimates a shard's size on its leader. Does no I/O.
+//!
+//! The estimate is the size found by the last scan, plus the bytes of the messages stored since,
+//! minus the bytes of those erased since. Changes to other rows are only counted by the next scan.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -7,13 +9,17 @@ use std::time::Duration;
 use cluster_config::{Halves, ShardSize};
 use tokio::time::Instant;
 
-/// A shard that is written to is scanned again after its size divided by this. Its scans then read
-/// this many bytes per second on average, however large it is.
+/// The average rate at which a shard that is being written to is rescanned, however large it is.
+/// The interval between its scans is the shard's size divided by this rate.
 const RESCAN_BYTES_PER_SECOND: u64 = 64 << 10;
-/// An estimate above the split threshold starts a scan early only if it exceeds the last scan by one
-/// part in this many, so that a shard just below the threshold is not scanned continuously.
+/// Limits early scans, so that a shard just below the split threshold is not scanned continuously.
+///
+/// When the estimated size exceeds the threshold, a scan may start ahead of schedule. It does so
+/// only if the estimate has grown since the last scan by more than `1 / EARLY_SCAN_DIVISOR` of the
+/// scanned size.
 const EARLY_SCAN_DIVISOR: u64 = 32;
-/// A change is reported once it exceeds one part in this many, and [`REPORT_BYTES_MIN`].
+/// A change in size is reported once it exceeds both [`REPORT_BYTES_MIN`] and the last reported
+/// size divided by this number.
 const REPORT_DIVISOR: u64 = 64;
 const REPORT_BYTES_MIN: u64 = 1024;
 /// The pause after a scan that failed. It is long because the next scan starts from the beginning,
@@ -30,9 +36,10 @@ pub(super) struct ReplicaProgress {
 
 /// Estimates one shard's size, and decides when to scan and when to report it.
 pub(super) struct SizeTracker {
-    /// The last scan or, before the first, the size in the cluster config.
+    /// The size found by the last scan. Before the first scan, it is the size in the cluster
+    /// config.
     base: ShardSize,
-    /// The replica's growth that `base` includes.
+    /// The value of the replica's growth counter that is already included in `base`.
     base_growth_bytes: i64,
     base_at: Instant,
     /// The applied index at the start of the last scan.
@@ -71,13 +78,17 @@ impl SizeTracker {
                 && bytes > threshold
                 && bytes - scanned > scanned / EARLY_SCAN_DIVISOR
         });
-        // Erasing makes the estimate and the halves less exact, and the next scan cheaper.
+        // Base the interval on the smaller of the scanned and the estimated size, so that a shard
+        // is rescanned sooner after data was erased. An earlier scan is useful then, because
+        // erasing makes the estimate and the sizes of the two halves less accurate. The scan is
+        // also cheaper, because there is less to read.
         let interval = Duration::from_secs(scanned.min(bytes) / RESCAN_BYTES_PER_SECOND);
         let has_changed = self.scanned_index != Some(progress.applied_index);
         awaits_split || (has_changed && now - self.base_at >= interval)
     }
 
-    /// Records the result of a scan, during which the replica advanced over `during`.
+    /// Records the result of a scan. `during` is the replica's progress from the start of the scan
+    /// to its end.
     pub(super) fn record_scan(
         &mut self,
         halves: Halves,
@@ -85,7 +96,8 @@ impl SizeTracker {
         now: Instant,
     ) {
         self.base = ShardSize { bytes: halves.total_bytes(), halves: Some(halves) };
-        // Writes are spread over the slots, so the scan saw about half of the concurrent ones.
+        // Writes are spread evenly over the slots, so the scan saw about half of the writes that
+        // happened while it ran.
         self.base_growth_bytes = (during.start.growth_bytes + during.end.growth_bytes) / 2;
         self.base_at = now;
         self.scanned_index = Some(during.start.applied_index);
@@ -96,8 +108,11 @@ impl SizeTracker {
         self.retry_at = now + RETRY_DELAY;
     }
 
-    /// Returns the size if it differs enough from `last`, the one in the cluster config, or in a way
-    /// that decides a split. A late report of the previous leader may have replaced this node's.
+    /// Returns the current size if it should be reported. It should if it differs enough from
+    /// `last`, or if the difference matters for a split.
+    ///
+    /// `last` is the size in the cluster config. That need not be the size that this node last
+    /// reported, because a late report from the previous leader may have overwritten it.
     pub(super) fn size_to_report(
         &self,
         last: ShardSize,

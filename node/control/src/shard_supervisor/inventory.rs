@@ -1,17 +1,18 @@
-//! Decides which replicas start on this node and which rows belong to none, given the cluster config
-//! and what is on the disk.
+//! Decides which replicas start on this node and which rows belong to no replica, given the cluster
+//! config and what is on the disk.
 //!
-//! A replica with stored state always starts, with its stored slots: after a cancelled move, its
+//! A replica with stored state always starts, with its stored slots. After a cancelled move, its
 //! group may need its vote although the cluster config does not list it.
 //!
-//! A replica without state starts if its shard is placed here or its log has entries. It claims only
-//! the shard's current slots, because shards that were split off may be here already, or belong
-//! elsewhere. It therefore cannot replay a log that contains a split, and starts from a snapshot
-//! instead. It waits while another replica has any of its slots, such as a parent that lags behind
-//! the split, until that one catches up or is removed.
+//! A replica without state starts if its shard is placed on this node or its log has entries. It
+//! claims only the shard's current slots, because shards that were split off may already be on this
+//! node, or may belong on other nodes. The replica therefore cannot replay a log that contains a
+//! split, and starts from a snapshot instead. If another replica has any of its slots, for example
+//! a parent that has not applied the split yet, it waits until the other replica catches up or is
+//! removed.
 //!
 //! The exception is a replica that has its whole log, and whose shard's initial slots are all free
-//! on this node. It claims those and replays the log, splits included.
+//! on this node. It claims the initial slots and replays the log, splits included.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -50,8 +51,8 @@ pub(super) struct StartPlan {
     pub(super) needs_snapshot: bool,
 }
 
-/// Returns whether `node` is among a shard's voters or in the target of its move. The group of an
-/// unfinished split is placed like its parent.
+/// Returns whether the cluster config places the shard on `node`, as a current voter or as a target
+/// of its move. A group that is still being split off has the same placement as its parent.
 pub(super) fn is_placed(config: &ClusterConfig, group: GroupId, node: NodeId) -> bool {
     let group = config.pending_split_into(group).map_or(group, |(parent, _)| parent);
     let is_voter = config.replicas(group).contains(&node)
@@ -66,7 +67,9 @@ pub(super) fn read_stored(
 ) -> Result<BTreeMap<GroupId, StoredReplica>, FatalError> {
     let first = GroupId(1);
     let end = GroupId(u32::MAX);
-    // An installation's marker holds the applied state that opening the replica will write.
+    // A snapshot installation leaves a marker row. The marker contains the applied state that will
+    // be written when the replica is opened, so it is decoded just like a row with an applied
+    // state.
     let ranges = [
         KeyRange::new(keys::installing(first), keys::installing(end)),
         KeyRange::new(keys::applied(first), keys::applied(end)),
@@ -95,8 +98,10 @@ impl Inventory {
         tables: &dyn Tables,
         raft: &Raft,
     ) -> Result<Self, FatalError> {
-        // In this order: a split stores the new group before its parent gives up the slots, and only
-        // active replicas change what is on the disk.
+        // Only active replicas change what is on the disk, and one of them may apply a split
+        // between these two reads. Read the active slots before the stored state, so that the new
+        // group cannot be missed: a split stores the new group's state before the parent gives up
+        // its slots.
         let active = owners.local_slots();
         let stored = read_stored(config, tables)?;
         Ok(Self { active, stored, logs: raft.log_summaries() })
@@ -118,8 +123,11 @@ impl Inventory {
         plans
     }
 
-    /// Returns the replicas without state that can start once [`Self::unowned_ranges`] are empty.
-    /// A parent takes precedence over the groups that are split off it.
+    /// Returns the replicas without state that can start once the [`Self::unowned_ranges`] contain
+    /// no rows.
+    ///
+    /// If a parent and a group that is split off it would both claim the same slots, the parent
+    /// gets them.
     pub(super) fn empty_starts(&self, config: &ClusterConfig, node: NodeId) -> Vec<StartPlan> {
         let mut taken = self.claimed_slots();
         let mut plans = Vec::new();
@@ -131,14 +139,15 @@ impl Inventory {
             let mode = start_mode(config, group, node);
             let mut plan =
                 StartPlan { group, slots, mode, needs_snapshot: log.needs_snapshot(None) };
-            // The log of a shard that a split created never starts at index 0.
+            // Replaying the log from the beginning is not an option for a shard that was created by
+            // a split, because its log never starts at index 0.
             let initial = config.initial_slots(group).filter(|_| plan.mode != StartMode::Split);
             if let Some(initial) = initial.filter(|initial| *initial != plan.slots) {
                 let can_replay =
                     log.has_entries() && log.purged.is_none() && is_free(&taken, &initial);
                 if can_replay || planted::bug(planted::Bug::ReplicaClaimsInitialSlots) {
-                    // A power loss can leave every replica without state, and then none could send
-                    // a snapshot.
+                    // Replay the log instead of waiting for a snapshot. A power loss can leave
+                    // every replica without state, and then no replica could send a snapshot.
                     plan.slots = initial;
                 } else {
                     plan.mode = StartMode::Snapshot;

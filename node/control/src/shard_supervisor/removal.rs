@@ -1,9 +1,10 @@
 //! Removes a replica once it is proven that its shard has moved away.
 //!
-//! The proof has two parts, both from linearizable reads. The cluster config lists this node neither
-//! as a voter nor in a move's target. And one of the shard's voters names a committed position, at or
-//! after the end of the local log, whose membership is not joint and does not include this node. The
-//! config alone is not enough: after a cancelled move, this node may still be a voter.
+//! The proof has two parts, and both come from linearizable reads. First, the cluster config lists
+//! this node neither as a voter of the shard nor as a target of its move. Second, one of the
+//! shard's voters reports a committed log position at which the membership is not joint and does
+//! not include this node. That position must be at or after the end of the local log. The first
+//! part alone is not enough: after a cancelled move, this node may still be a voter.
 //!
 //! ```text
 //! 1. The group and its tasks stop.
@@ -14,8 +15,9 @@
 //! 6. The slots are released, and `row_collector` deletes the rows.
 //! ```
 //!
-//! After a crash before step 4 the replica starts as usual. After one before step 5 it starts without
-//! state, because its log has entries. In both cases it is then removed again.
+//! If the node crashes before step 4, the replica starts as usual. If it crashes between steps 4
+//! and 5, the replica starts without state, because its log still has entries. In both cases the
+//! replica is then removed again.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -34,7 +36,8 @@ use super::{GroupStart, ShardSupervisor};
 
 /// The delay before a proof is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a voter may take to answer. It makes a linearizable read.
+/// How long a voter may take to answer a request for a proof. This includes the linearizable read
+/// that the voter has to make.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often the cancellation of a group's start is repeated.
 const CANCEL_INTERVAL: Duration = Duration::from_millis(100);
@@ -76,9 +79,11 @@ pub(super) fn is_placed_elsewhere(config: &ClusterConfig, group: GroupId, node: 
 }
 
 impl ShardSupervisor {
-    /// Completes the start of a replica, and removes it once its shard has moved away. If the shard
-    /// returns before anything is deleted, the replica is only stopped and starts again. So is a
-    /// replica that a repair continues from.
+    /// Completes the start of a replica, and removes the replica once its shard has moved away.
+    ///
+    /// If the shard moves back to this node before anything is deleted, the replica is only
+    /// stopped, and later starts again. A replica whose shard has a pending repair is also only
+    /// stopped, because the repair may continue from its state.
     pub(super) async fn run_until_removed(
         &self,
         id: GroupId,
@@ -114,7 +119,8 @@ impl ShardSupervisor {
         Ok(())
     }
 
-    /// Ends the wait for a snapshot. Returns the group's tasks if it has started nevertheless.
+    /// Cancels the start of a group that is waiting for a snapshot. Returns the group's tasks if
+    /// the group started before it could be cancelled.
     async fn cancel_start(
         &self,
         id: GroupId,
@@ -125,7 +131,8 @@ impl ShardSupervisor {
             match timeout(CANCEL_INTERVAL, &mut *start).await {
                 Ok(Err(raft::Error::Stopped)) => return Ok(None),
                 Ok(started) => return started.map(Some),
-                // It is receiving a snapshot, or had not begun to wait for one.
+                // The cancellation had no effect, because the group is receiving a snapshot or had
+                // not yet begun to wait for one. Try again.
                 Err(_) => {}
             }
         }
@@ -151,7 +158,8 @@ impl ShardSupervisor {
         is_placed_elsewhere(&self.membership.meta.config(), id, self.membership.node)
     }
 
-    /// Waits until this node's removal from the group is proven, and returns its position.
+    /// Waits until this node's removal from the group is proven, and returns the log position that
+    /// proves it.
     async fn wait_for_proof(&self, id: GroupId) -> Position {
         let mut config_watch = self.membership.meta.watch_config();
         loop {

@@ -92,11 +92,13 @@ impl ShardSupervisor {
             while self.owners.local_slots().into_values().any(overlaps_repair) {
                 sleep(POLL_INTERVAL).await;
             }
-            // The config with this repair must be durable before any row changes. Otherwise a crash
-            // could restart the old replica on half-replaced rows.
+            // Flush the tables, so that the cluster config that orders this repair is durable
+            // before any row is changed. Otherwise the node could crash, forget the repair, and
+            // restart the old replica on half-replaced rows.
             let tables = Arc::clone(&self.tables);
             self.run_blocking(move || tables.flush()).await.map_err(FatalError::from)?;
-            // A backup that cannot be read must not hold up the other shards.
+            // Repair the shards that do not need the backup first, so that an unreadable backup
+            // does not hold them up.
             let (from_backup, others): (BTreeMap<_, _>, BTreeMap<_, _>) =
                 pending.into_iter().partition(|(_, it)| it.source == RepairSource::Backup);
             for (group, repair) in others {
@@ -110,8 +112,8 @@ impl ShardSupervisor {
         }
     }
 
-    /// Replaces the rows of `shards`. Returns `false` if the backup cannot be read; the next attempt
-    /// follows the plan of that time.
+    /// Replaces the rows of `shards` with those from the backup. Returns `false` if the backup
+    /// cannot be read. The next attempt then uses whichever repair plan is current at that time.
     async fn restore_from_backup(&self, shards: &BTreeMap<GroupId, PendingRepair>) -> bool {
         let slots = shards.iter().map(|(group, repair)| (*group, repair.slots.clone())).collect();
         let Err(error) = self.membership.backups.restore_shards(slots).await else { return true };
@@ -123,7 +125,8 @@ impl ShardSupervisor {
         false
     }
 
-    /// Completes the rows, and writes the applied state with which the group starts again.
+    /// Brings the shard's rows into their final state, and writes the applied state with which the
+    /// group starts again.
     async fn commit_repair(
         &self,
         group: GroupId,
@@ -146,7 +149,8 @@ impl ShardSupervisor {
             let keeps_feed = source == RepairSource::Replica;
             offline::restart_at(&*tables, group, slots, &raft::repaired_state(position), keeps_feed)
         });
-        // The group purges its log when it starts, as after the installation of a snapshot.
+        // The old log needs no cleanup here. The group purges it when it starts, as it does after
+        // the installation of a snapshot.
         restarted.await?;
         tracing::warn!(%group, index = position.index, "restarted a lost shard on this node");
         self.owners.notify();

@@ -1,7 +1,9 @@
-//! Deletes the rows that no replica on this node owns, in bounded steps: those of a removed replica,
-//! of an abandoned snapshot, and of split-off slots that a snapshot of the parent left behind.
+//! Deletes the rows that no replica on this node owns, in bounded steps.
 //!
-//! It stores no progress. After a restart it scans the unowned ranges again.
+//! Such rows come from a removed replica, from an abandoned snapshot, or from split-off slots that
+//! were left behind when a snapshot of the parent shard was installed.
+//!
+//! The collector does not persist its progress. After a restart it scans the unowned ranges again.
 
 use std::time::Duration;
 
@@ -9,13 +11,14 @@ use bytes::Bytes;
 use store::StoreError;
 use store::tables::{Batch, Direction, KeyRange, Tables};
 
-/// The pause between two steps. With the limits of a step, it bounds the rate of deletion.
+/// The pause between two steps. Together with the row and byte limits of a step, it bounds the rate
+/// of deletion.
 pub(super) const STEP_INTERVAL: Duration = Duration::from_millis(20);
 /// A step ends after this many rows. Small in tests, which inspect the state between steps.
 const STEP_ROWS_MAX: usize = if cfg!(test) { 64 } else { 2048 };
 /// A step ends after this many bytes of keys and values.
 const STEP_BYTES_MAX: u64 = 1 << 20;
-/// Rows per scan. Few, because a row can be large.
+/// The number of rows that one scan reads. It is small, because a row can be large.
 const SCAN_ROWS: usize = 64;
 
 /// The progress of deletion in each unowned range.
@@ -24,13 +27,14 @@ pub(super) struct RowCollector(Vec<UnownedRange>);
 
 struct UnownedRange {
     keys: KeyRange,
-    /// Where the next scan starts, so that it need not skip the engine's deletion markers. `None`
-    /// once the range is empty.
+    /// The key at which the next scan starts, or `None` once the range is empty. Resuming here
+    /// saves the scan from skipping over the tombstones of the rows that were already deleted.
     next: Option<Bytes>,
 }
 
 impl RowCollector {
-    /// Sets the ranges to empty. One that was set before keeps its progress.
+    /// Sets the ranges whose rows are to be deleted. A range that was already set keeps its
+    /// progress.
     pub(super) fn set_ranges(&mut self, ranges: Vec<KeyRange>) {
         let before = std::mem::take(&mut self.0);
         for keys in ranges {
@@ -66,10 +70,12 @@ impl RowCollector {
             return Ok(());
         }
         tables.write(batch)?;
-        // The compactor returns the space to the file system.
+        // Count the deleted bytes as garbage, so that the compactor later returns their space to
+        // the file system.
         tables.note_erased(bytes);
         metrics::counter!("synod_replica_gc_bytes_total").increment(bytes);
-        // Otherwise a Raft thread might be the one to find the tables' buffer full.
+        // Flush the tables' write buffer here if it is full, so that a Raft thread does not have to
+        // block on it.
         if tables.would_block() {
             tables.flush()?;
         }

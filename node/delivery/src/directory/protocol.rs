@@ -5,7 +5,7 @@ use raft::NodeId;
 use serde::{Deserialize, Serialize};
 use shard::routing::rpc::PeerRequest;
 
-/// The most active of a user's sessions on one node.
+/// The activity level of a user on one node, taken from their most active session there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Activity {
     /// The user is online, but is away from the client and should get push notifications.
@@ -18,20 +18,25 @@ pub(super) type Location = Vec<(NodeId, Activity)>;
 
 /// Tells a peer what has changed since the previous update of a link. Each list is sorted by user.
 ///
-/// The response is the link's generation at the peer, which has applied the update only if that is
-/// the update's own. It is `None` if the peer does not know the sender yet.
+/// The response is the link's generation as the peer knows it. The peer has applied the update only
+/// if that generation equals the one in the update. The response is `None` if the peer does not
+/// know the sender yet.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Update {
-    /// Rises whenever either node forgets what the other has told it. It is 0 in the first update
-    /// after a start.
+    /// The link's generation. It increases whenever either node discards the state that it received
+    /// from the other. It is 0 in the first update after a node starts.
     pub(super) generation: u64,
-    /// Counts the sender's updates in this generation from 1, so that a late copy is ignored.
+    /// The sequence number of this update within the generation, starting at 1. The receiver uses
+    /// it to ignore a duplicate that arrives late.
     pub(super) number: u64,
-    /// To a home: the sender's sessions of these users. `None` if the last one has closed.
+    /// Registrations for users whose home is the receiver. Each has the user's activity level on
+    /// the sending node, or `None` if their last session there has closed.
     pub(super) sessions: Vec<(UserId, Option<Activity>)>,
-    /// To a home: whether the sender watches these users.
+    /// Watches of users whose home is the receiver. Each says whether the sending node now watches
+    /// the user.
     pub(super) watches: Vec<(UserId, bool)>,
-    /// From a home: whether these watched users are online.
+    /// Presence changes of users whose home is the sender and whom the receiver watches. Each says
+    /// whether the user is online.
     pub(super) changes: Vec<(UserId, bool)>,
 }
 
@@ -40,8 +45,10 @@ impl PeerRequest for Update {
     type Response = Option<u64>;
 }
 
-/// Asks a home where `users` are connected. The response has an entry for each, in order. It is
-/// `None` if the node knows of no session, but has not been the user's home for long enough to tell.
+/// Asks a home where `users` are connected. The response has an entry for each user, in order.
+///
+/// An entry is `None` if the node knows of no session, but has not been the user's home for long
+/// enough to be sure that there is none.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Locate {
     pub(super) users: Vec<UserId>,

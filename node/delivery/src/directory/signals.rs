@@ -1,4 +1,5 @@
-//! Passes typing indicators and partial messages to the sessions of another node.
+//! Sends signals, which are typing indicators and partial messages, to the sessions of another
+//! node.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -14,7 +15,7 @@ use shard::routing::rpc::{PeerRequest, RpcHandlers};
 use super::LOOKUP_TIMEOUT;
 use crate::fanout::{Hint, PartialMessage, SessionRegistry, TypingEvent};
 
-/// Passes a signal to those of `recipients` who are connected to a node.
+/// A request that asks a node to pass a signal to the sessions that `recipients` have on that node.
 #[derive(Serialize, Deserialize)]
 struct PostSignal {
     signal: Signal,
@@ -39,13 +40,15 @@ pub(super) fn register_requests(handlers: &RpcHandlers, sessions: &SessionRegist
             Signal::Typing(typing) => Hint::Typing(Arc::new(typing)),
             Signal::Partial(partial) => Hint::Partial(Arc::new(partial)),
         };
-        // Posting outside the future preserves the order of arrival.
+        // Post the hint now instead of inside the returned future, so that signals reach the
+        // sessions in the order in which their requests arrived.
         sessions.post_each(&request.recipients, &hint);
         ready(())
     });
 }
 
-/// Sends `signal` to each of `nodes`, for the recipients there. A failed request is not repeated.
+/// Sends `signal` to each node in `nodes`, addressed to the recipients that are listed for that
+/// node. A failed request is not retried.
 pub(super) async fn post(peers: &PeerClient, signal: Signal, nodes: BTreeMap<NodeId, Vec<UserId>>) {
     let mut posts = Vec::new();
     for (node, recipients) in nodes {

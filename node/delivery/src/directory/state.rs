@@ -1,12 +1,14 @@
-//! What one node knows of the directory, and what it has yet to tell the others. Does no I/O.
+//! One node's directory state: what the node knows, and what it still has to send to other nodes.
+//! Does no I/O.
 //!
 //! A link does not queue events. It keeps the set of users about whom the peer's knowledge is out
 //! of date, and an update carries their state at the time of sending. So a user who connects and
 //! disconnects a thousand times while a peer is slow takes up one entry.
 //!
-//! A node loses what its peer has told it when it restarts, and discards it when the peer is silent.
-//! In both cases the link starts a new *generation*. A node that sees a higher generation than its
-//! own also discards what it was told, and then both send everything again.
+//! A node loses the state that it received from a peer when it restarts, and discards that state
+//! when the peer stops responding. In both cases the link starts a new *generation*. A node that
+//! sees a higher generation than its own also discards the state that it received over that link.
+//! Both nodes then send their full state again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -21,10 +23,14 @@ use tokio::time::Instant;
 
 use super::protocol::{Activity, Location, Update};
 
-/// How long the nodes may take to learn of a new placement and to act on it. For this long, a new
-/// home reports nobody as offline, and a former home is still told of every session.
+/// The duration of a handover: how long the nodes may take to learn that a slot has new homes, and
+/// to register their users there.
+///
+/// During this time, a new home reports nobody as offline, and a former home still receives every
+/// session update.
 pub(super) const HANDOVER_TIME: Duration = Duration::from_secs(2);
-/// Most entries in each list of an update, which then takes less than 1 MiB.
+/// Maximum number of entries in each list of an update. With this limit, an update is smaller than
+/// 1 MiB.
 pub(super) const UPDATE_USERS_MAX: usize = 2048;
 
 /// The nodes of the cluster, and the homes of the users in each range of slots.
@@ -41,8 +47,8 @@ struct SlotState {
     homes: Vec<NodeId>,
     /// The nodes that were homes a moment ago, each with the time at which its handover ends.
     former_homes: Vec<(NodeId, Instant)>,
-    /// The home at which this node watches and locates the users. It changes only if it must,
-    /// because all watches are then sent again.
+    /// The home that this node uses to watch and locate the slot's users. It is replaced only when
+    /// necessary, because all watches would have to be sent again to the new home.
     chosen_home: Option<NodeId>,
     role: Role,
 }
@@ -52,7 +58,8 @@ struct SlotState {
 enum Role {
     #[default]
     Other,
-    /// Until this time, some nodes may not have registered their users here.
+    /// This node has only just become a home. Until the given time, some nodes may not have
+    /// registered their users here yet.
     NewHome(Instant),
     Home,
 }
@@ -64,37 +71,38 @@ impl SlotState {
     }
 }
 
-/// This node's end of the link to one node, which may be itself.
+/// This node's end of a link to another node. A node also has a link to itself.
 #[derive(Default)]
 struct Link {
     generation: u64,
-    /// A closed link carries only empty updates, until one gets through in either direction.
+    /// Whether the link is open. A closed link carries only empty updates, as probes. It opens when
+    /// an update gets through in either direction.
     is_open: bool,
-    /// What the failure detector says of the peer.
+    /// Whether the failure detector considers the peer alive.
     is_alive: bool,
     has_update: Arc<Notify>,
     outgoing: Outgoing,
     incoming: Incoming,
 }
 
-/// What the peer has yet to be told in this generation.
+/// What this node still has to send to the peer in this generation.
 #[derive(Default)]
 struct Outgoing {
     sessions: BTreeSet<UserId>,
     watches: BTreeSet<UserId>,
     /// Users whom the peer watches here, and whose presence may have changed.
     changes: BTreeSet<UserId>,
-    /// Watched users without a known session, whom this node cannot call offline because it has not
-    /// been their home for long enough.
+    /// Watched users for whom this node knows of no session, but whom it cannot yet report as
+    /// offline because it has not been their home for long enough.
     undecided: BTreeSet<UserId>,
     /// Whether to send an update even if it is empty.
     must_probe: bool,
-    /// The update that is sent again until the peer has answered it.
+    /// The update that the peer has not answered yet. It is resent until the peer does.
     unanswered: Option<Arc<Update>>,
     last_number: u64,
 }
 
-/// What the peer has told this node in this generation.
+/// The state that this node has received from the peer in this generation.
 #[derive(Default)]
 struct Incoming {
     sessions: BTreeMap<UserId, Activity>,
@@ -107,7 +115,8 @@ impl Link {
         self.is_open && self.is_alive
     }
 
-    /// Adds `users` to one of the sets of what to send. A closed link sends everything when it opens.
+    /// Adds `users` to one of the sets of users whose state must be sent to the peer. Does nothing
+    /// if the link is closed, because a link sends its full state when it opens.
     fn queue<'a>(
         &mut self,
         set: fn(&mut Outgoing) -> &mut BTreeSet<UserId>,
@@ -124,7 +133,8 @@ impl Link {
         self.has_update.notify_one();
     }
 
-    /// Returns whether the peer has confirmed the present sessions of `user`.
+    /// Returns whether the peer has acknowledged the latest state of the sessions that `user` has
+    /// on this node.
     fn knows_sessions_of(&self, user: &UserId) -> bool {
         let Outgoing { sessions, unanswered, .. } = &self.outgoing;
         let names_user =
@@ -141,7 +151,7 @@ pub(super) struct DirectoryState {
     links: BTreeMap<NodeId, Link>,
     /// The earliest time at which a handover ends.
     next_handover_end: Option<Instant>,
-    /// News of watched users that the watch lists have not taken yet.
+    /// Presence changes of watched users that the watch lists have not taken yet.
     received_changes: BTreeMap<UserId, bool>,
     changed: Arc<Notify>,
 }
@@ -200,7 +210,7 @@ impl DirectoryState {
         take(&mut self.received_changes)
     }
 
-    /// Returns what is notified when there are changes to take.
+    /// Returns the `Notify` that fires when there are presence changes to take.
     pub(super) fn changed(&self) -> Arc<Notify> {
         Arc::clone(&self.changed)
     }
@@ -217,8 +227,8 @@ impl DirectoryState {
         (is_certain || !location.is_empty()).then_some(location)
     }
 
-    /// Returns whether a majority of the homes of `user` know of their sessions on this node, or
-    /// all that can be reached.
+    /// Returns whether the sessions of `user` on this node are registered at a majority of the
+    /// user's homes, or at all homes that can be reached.
     pub(super) fn is_registered(&self, user: &UserId) -> bool {
         let homes = &self.slot_of(user).homes;
         let links = || homes.iter().filter_map(|home| self.links.get(home));
@@ -253,8 +263,8 @@ impl DirectoryState {
         self.links.contains_key(&node)
     }
 
-    /// Returns the nodes that are not among `known`, each with what is notified when
-    /// [`Self::next_update`] has something for it or its link is gone.
+    /// Returns the nodes that are not in `known`, each with a `Notify`. It fires when
+    /// [`Self::next_update`] has an update for that node, or when the node's link is removed.
     pub(super) fn links_except(&self, known: &BTreeSet<NodeId>) -> Vec<(NodeId, Arc<Notify>)> {
         let links = self.links.iter().filter(|(node, _)| !known.contains(node));
         links.map(|(node, link)| (*node, Arc::clone(&link.has_update))).collect()
@@ -273,7 +283,8 @@ impl DirectoryState {
         own_link.is_alive = true;
         own_link.generation = 1;
 
-        // A node that is alone has nobody to wait for.
+        // A single-node cluster needs no handover time, because no other node has users to
+        // register.
         let handover_end = now + if self.links.len() > 1 { HANDOVER_TIME } else { Duration::ZERO };
         for (slots, homes) in &placement.homes {
             for slot in &mut self.slots[usize::from(slots.start)..usize::from(slots.end)] {
@@ -303,13 +314,16 @@ impl DirectoryState {
         self.choose_homes();
     }
 
-    /// Ends the handovers that are due, and takes note of which peers the failure detector hears.
+    /// Ends the handovers that are due, and records which peers the failure detector considers
+    /// alive.
     pub(super) fn tick(&mut self, now: Instant, is_alive: impl Fn(NodeId) -> bool) {
         let mut has_changed = false;
         for (node, link) in self.links.iter_mut().filter(|(node, _)| **node != self.node) {
             let is_alive = is_alive(*node);
             has_changed |= std::mem::replace(&mut link.is_alive, is_alive) != is_alive;
-            // Failed probes close the link to a silent peer, and an answer opens a closed link.
+            // Probe the peer if the link's state disagrees with the failure detector. If the peer
+            // is silent, the failing probes close the link. If it is back, its answer reopens the
+            // link.
             if link.is_open != is_alive {
                 link.probe();
             }
@@ -344,13 +358,15 @@ impl DirectoryState {
         }
     }
 
-    /// Replaces each chosen home that is unreachable or no longer a home, if there is a better one.
+    /// For each slot whose chosen home is unreachable or no longer a home, chooses another home, if
+    /// a usable one exists.
     fn choose_homes(&mut self) {
         let usable = self.links.iter().filter(|(_, link)| link.is_usable());
         let usable: Vec<NodeId> = usable.map(|(node, _)| *node).collect();
         for slot in &mut self.slots {
             let is_good = |node: &NodeId| slot.homes.contains(node) && usable.contains(node);
-            // Nodes start at different homes, which spreads the work over all of them.
+            // Each node starts its search at a different position in the list of homes. This
+            // spreads the watches and lookups over all homes.
             let first = self.node.0 as usize % slot.homes.len().max(1);
             let others = slot.homes[first..].iter().chain(&slot.homes[..first]).copied();
             let best = slot.chosen_home.into_iter().chain([self.node]).chain(others).find(is_good);
@@ -366,7 +382,8 @@ impl DirectoryState {
         }
     }
 
-    /// Forgets all that `node` has told this node or was to be told, and leaves the link closed.
+    /// Starts a new generation of the link to `node`. Discards everything received from that node
+    /// and everything queued for it, and leaves the link closed.
     fn start_generation(&mut self, node: NodeId, generation: u64) {
         let Some(link) = self.links.get_mut(&node) else { return };
         let sessions = take(&mut link.incoming).sessions;
@@ -377,7 +394,8 @@ impl DirectoryState {
         sessions.keys().for_each(|user| self.tell_watchers(user));
     }
 
-    /// Opens the link to `node` unless it is open, and queues all that the node must know.
+    /// Opens the link to `node` if it is closed, and queues the full state that `node` needs from
+    /// this node.
     fn open(&mut self, node: NodeId) {
         let Some(link) = self.links.get_mut(&node).filter(|link| !link.is_open) else { return };
         link.is_open = true;
@@ -396,8 +414,10 @@ impl DirectoryState {
         self.choose_homes();
     }
 
-    /// Gives up on a node that does not answer. Its users are offline from now on, and so are those
-    /// whom this node can watch at no other home. Returns whether the link was open.
+    /// Closes the link to a node that does not answer. Returns whether the link was open.
+    ///
+    /// From now on, the users connected to that node count as offline. So do watched users for whom
+    /// that node was the only home that this node could use.
     pub(super) fn close(&mut self, node: NodeId) -> bool {
         let Some(link) = self.links.get(&node).filter(|link| link.is_open) else { return false };
         self.start_generation(node, link.generation.saturating_add(1));
@@ -409,14 +429,15 @@ impl DirectoryState {
         true
     }
 
-    /// Queues a change for each node that watches `user` here.
+    /// Queues a presence change for each node that has asked this node to watch `user`.
     fn tell_watchers(&mut self, user: &UserId) {
         for link in self.links.values_mut().filter(|link| link.incoming.watches.contains(user)) {
             link.queue(|it| &mut it.changes, [user]);
         }
     }
 
-    /// Returns the update to send to `node`. It is the same one until it has been answered.
+    /// Returns the next update to send to `node`, if there is one. The same update is returned
+    /// again until `node` has answered it.
     pub(super) fn next_update(&mut self, node: NodeId) -> Option<Arc<Update>> {
         let link = self.links.get_mut(&node).filter(|link| link.is_open || link.is_alive)?;
         let outgoing = &mut link.outgoing;
@@ -461,7 +482,8 @@ impl DirectoryState {
         Some(Arc::clone(outgoing.unanswered.insert(Arc::new(update))))
     }
 
-    /// Handles the answer of `node` to `update`, which is the link's `generation` there.
+    /// Handles the response of `node` to `update`. The response, `generation`, is the link's
+    /// generation as that node knows it.
     pub(super) fn handle_response(&mut self, node: NodeId, update: &Update, generation: u64) {
         let Some(link) = self.links.get_mut(&node) else { return };
         if generation > link.generation {
@@ -476,7 +498,9 @@ impl DirectoryState {
     /// Handles an update of the node `from`, and returns the response.
     pub(super) fn receive(&mut self, from: NodeId, update: &Update) -> Option<u64> {
         let known = self.links.get(&from)?.generation;
-        // A node that has just started does not know which generations its predecessor has used.
+        // Generation 0 on either side means that this side has just started. Such a node does not
+        // know which generations it used before the restart, so the link must start a new
+        // generation.
         let either_has_restarted = known == 0 || update.generation == 0;
         let generation =
             known.max(update.generation).saturating_add(u64::from(either_has_restarted));
@@ -536,7 +560,7 @@ fn set_entry(
     }
 }
 
-/// Removes and returns the first users that fit into an update.
+/// Removes as many users from the start of `users` as fit into one update, and returns them.
 fn take_some(users: &mut BTreeSet<UserId>) -> Vec<UserId> {
     std::iter::from_fn(|| users.pop_first()).take(UPDATE_USERS_MAX).collect()
 }

@@ -1,6 +1,8 @@
-//! What replaces the directory below feature level 3, while nodes of version 0.2 may run: every
-//! node is asked, and every signal goes to every node. Delete this module once an upgrade from 0.2
-//! is no longer supported.
+//! The fallback for the directory below feature level 3, when nodes of version 0.2 may still be
+//! running.
+//!
+//! Presence queries and signals go to every node. Delete this module once an upgrade from 0.2 is no
+//! longer supported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -20,14 +22,14 @@ use crate::fanout::SessionRegistry;
 
 /// The pause between two rounds of queries for the watched users.
 const ROUND_INTERVAL: Duration = Duration::from_millis(400);
-/// Most users in one query, which then takes about 60 KiB.
+/// Maximum number of users in one query. A query of this size is about 60 KiB.
 const QUERY_USERS_MAX: usize = 1024;
 
 /// Asks a node which of `users` are connected to it. The response has an entry for each, in order.
 #[derive(Serialize, Deserialize)]
 struct PresenceRequest {
     users: Arc<[UserId]>,
-    /// Connections in the background do not count.
+    /// If set, background connections do not count as connected.
     foreground_only: bool,
 }
 
@@ -56,7 +58,8 @@ fn reachable_nodes(directory: &Directory) -> Vec<NodeId> {
     nodes
 }
 
-/// Returns the answer of `node`, which is empty if there was none in time.
+/// Sends `request` to `node` and returns its answer. Returns an empty list if the node does not
+/// answer in time.
 async fn ask(directory: &Directory, node: NodeId, request: &PresenceRequest) -> Vec<bool> {
     directory.0.peers.request(node, request, UPDATE_TIMEOUT).await.unwrap_or_default()
 }
@@ -73,7 +76,8 @@ pub(super) async fn any_online(
     queries.any(|online| ready(online.contains(&true))).await
 }
 
-/// Returns every other node, since any of them may have any of `recipients`.
+/// Returns every other node with the full list of `recipients`, because any recipient may be
+/// connected to any node.
 pub(super) fn all_nodes(
     directory: &Directory,
     recipients: &[UserId],
@@ -81,7 +85,8 @@ pub(super) fn all_nodes(
     reachable_nodes(directory).into_iter().map(|node| (node, recipients.to_vec())).collect()
 }
 
-/// Reports the presence of the watched users in rounds. Never returns.
+/// Periodically asks the other nodes which watched users are online, and reports the result. Never
+/// returns.
 pub(super) async fn poll_watched_users(directory: &Directory) {
     loop {
         let watched = directory.0.state.lock().watched_users();

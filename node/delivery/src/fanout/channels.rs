@@ -1,9 +1,12 @@
-//! The sessions that are subscribed to each channel.
+//! Tracks which sessions are subscribed to each channel.
 //!
-//! A channel's events do not name its members, so its posts go to the subscribers. A session
-//! subscribes and only then reads whether its user is a member. Any removal that the read does not
-//! see is therefore published later, and ends the subscription before the next post is published.
-//! That does not depend on a hint, which a full mailbox would drop.
+//! A channel's events do not list its members, so its posts go to the subscribed sessions instead.
+//!
+//! A removed member must get no more posts. To ensure that, a session first subscribes, and only
+//! then reads whether its user is a member. If the user is removed too late for that read to see
+//! it, the removal event is published after the session has subscribed. Publishing that event ends
+//! the subscription, before the next post is published. It does so directly and not through a hint,
+//! because a full mailbox would drop a hint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -65,7 +68,8 @@ impl ChannelSubscriptions {
         }
     }
 
-    /// Returns whether the session was subscribed.
+    /// Removes `channel` from the session's entry in `by_session`. Returns whether the session was
+    /// subscribed to it.
     fn remove_from_session(&mut self, channel: ConversationId, session_id: u64) -> bool {
         let Some(channels) = self.by_session.get_mut(&session_id) else { return false };
         let was_subscribed = channels.remove(&channel);

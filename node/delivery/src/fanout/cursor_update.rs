@@ -1,8 +1,10 @@
-//! An advance of one member's delivered and read cursors, and which sessions need to hear of it.
+//! Describes an advance of one member's delivered and read cursors, and decides which sessions must
+//! be told about it.
 //!
 //! Every member acknowledges every message. If each update went to all members, a message to a
 //! thousand members would cost a million hints, of which only a thousand change a status. Invariant
-//! D18: a session gets an update if and only if it may change what it sends to its client.
+//! D18: a session gets an update if and only if the update may change what the session sends to its
+//! client.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use shard::read::history::SeqRanges;
 use shard::state::ShardEvent;
 
-/// Groups up to this size report each member's progress. Larger groups report only when all members
-/// have reached a message.
+/// The largest group in which each member's progress is reported. In a larger group, a message's
+/// status is reported only once all members have received or read it.
 const COUNTED_MEMBERS_MAX: usize = 64;
 
 /// An advance of one user's cursors in a conversation.
@@ -28,12 +30,13 @@ pub struct CursorUpdate {
     pub delivered: (Seq, Seq),
     /// The user's read cursor, before and after. Never below the seq at which the user joined.
     pub read: (Seq, Seq),
-    /// The device whose read cursor advanced and its new position, for the user's other devices.
+    /// The device whose read cursor advanced, and its new position. The user's other devices are
+    /// told about this.
     pub read_on: Option<(DeviceId, Seq)>,
     /// The number of members in the conversation.
     pub members: usize,
-    /// Whether the user has left the conversation. If so, the update matters only where all
-    /// remaining members now have a message.
+    /// Whether the user has left the conversation. If so, the update matters only for the messages
+    /// that all remaining members have now reached.
     pub has_left: bool,
     /// The seqs up to which all members have received and read the conversation.
     pub watermarks: Arc<ReceiptWatermarks>,
@@ -66,8 +69,10 @@ impl CursorUpdate {
         })
     }
 
-    /// Returns the messages whose delivery status has changed for `user`, another member. In a
-    /// large group, or after a member left, only those that all members have now reached.
+    /// Returns the messages whose delivery status, as seen by another member `user`, has changed.
+    ///
+    /// In a large group, or if the update is for a member who left, these are only the messages
+    /// that all members have now reached.
     pub fn affected_ranges(&self, user: &UserId) -> SeqRanges {
         let reached =
             |to: Seq, watermark: Seq| if self.reports_counts() { to } else { to.min(watermark) };
@@ -77,8 +82,10 @@ impl CursorUpdate {
         ranges
     }
 
-    /// Returns whether a session of `user` needs this update. `wants_counts` says whether its
-    /// session reports how many members have a message, rather than only whether all do.
+    /// Returns whether a session of `user` needs this update.
+    ///
+    /// `wants_counts` is `true` if the session tells its client how many members have received or
+    /// read a message. It is `false` if the session only tells whether all members have.
     pub(crate) fn is_relevant_to(&self, user: &UserId, wants_counts: bool) -> bool {
         if *user == self.user {
             return self.read_on.is_some();
@@ -87,7 +94,8 @@ impl CursorUpdate {
             || self.raises_watermark(self.watermarks.delivered(user), self.watermarks.read(user))
     }
 
-    /// Returns the users, at most three, who may need this update, or `None` if all members may.
+    /// Returns the only users who may need this update, which are at most three. Returns `None` if
+    /// any member may need it.
     pub(crate) fn limited_recipients(&self) -> Option<BTreeSet<&UserId>> {
         let (delivered, read) = self.watermarks.overall();
         let affects_all = self.reports_counts() || self.raises_watermark(delivered, read);
@@ -98,8 +106,10 @@ impl CursorUpdate {
         self.members <= COUNTED_MEMBERS_MAX && !self.has_left
     }
 
-    /// Returns whether this update raised one of the given watermarks. Before it, no watermark was above
-    /// this user's old cursor.
+    /// Returns whether this update raised a watermark to its current value, `delivered` or `read`.
+    ///
+    /// The old watermarks are not needed for that, because neither of them can have been above this
+    /// user's old cursor.
     fn raises_watermark(&self, delivered: Seq, read: Seq) -> bool {
         let passes = |(from, to): (Seq, Seq), watermark: Seq| from < to.min(watermark);
         passes(self.delivered, delivered) || passes(self.read, read)

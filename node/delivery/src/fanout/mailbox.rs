@@ -18,10 +18,11 @@ use runtime::stats;
 use super::registry::MailboxConfig;
 use super::{Hint, PartialMessage};
 
-/// Maximum number of lagging conversations tracked individually. Beyond it, the session rechecks
-/// all of its conversations.
+/// Maximum number of conversations with dropped hints that are tracked individually. If there are
+/// more, the session rechecks all of its conversations.
 const LAGGING_MAX: usize = 128;
-/// Most partial messages queued for one session, which take up to 1 MiB.
+/// Maximum number of partial messages that are queued for one session. Together they take up to 1
+/// MiB.
 pub(super) const PARTIALS_MAX: usize = 16;
 /// An emptied queue keeps its buffer only up to this capacity.
 const RETAINED_CAPACITY_MAX: usize = 32;
@@ -42,10 +43,12 @@ pub(super) struct HintQueue {
     pub(super) device: DeviceId,
     /// Whether the client is connected but has stopped responding.
     pub(super) silent: AtomicBool,
-    /// Whether the client has said that the user is away from it.
+    /// Whether the client has reported that its user is not looking at it, for example because its
+    /// tab is hidden.
     pub(super) background: AtomicBool,
     config: MailboxConfig,
-    /// Whether the session reports how many members have a message, not only whether all do.
+    /// Whether the session tells its client how many members have received or read a message,
+    /// instead of only whether all of them have.
     wants_counts: AtomicBool,
     state: Mutex<QueueState>,
 }
@@ -58,9 +61,11 @@ struct QueueState {
     lagging_slots: Vec<Range<u16>>,
     /// Why the session was ended, if it was.
     ended: Option<ProblemCode>,
-    /// Whether a lag or `ended` was set since the last receive, which also wakes the session.
+    /// Whether a lag was recorded or `ended` was set since the last receive. Like a queued hint,
+    /// this wakes the session.
     is_signalled: bool,
-    /// Message hints for this conversation up to this seq are redundant.
+    /// The session has already processed this conversation's messages up to this seq, so hints for
+    /// them are not queued.
     skipped_up_to: Option<(ConversationId, Seq)>,
     /// The number of hints so far, counted only for `drop_every`.
     hint_count: u64,
@@ -100,7 +105,9 @@ impl HintQueue {
                 return;
             }
             if let Hint::Typing(_) = hint {
-                // Typing hints must not crowd out messages, and a dropped one needs no catch-up.
+                // Queue a typing hint only while the queue is less than half full, so that typing
+                // hints cannot crowd out messages. A dropped typing hint is not recorded, because
+                // there is nothing to catch up on.
                 if state.hints.len() < capacity / 2 {
                     state.hints.push(hint.clone());
                 }
@@ -126,7 +133,9 @@ impl HintQueue {
     /// Signals that the device's session was ended.
     pub(super) fn end(&self, reason: ProblemCode) {
         self.update_and_wake(|state| {
-            // A suspension may turn out to be lifted, so it must not hide another reason.
+            // A suspension must not overwrite another reason for ending the session. The suspension
+            // may have been lifted by the time the session handles it, and the other reason would
+            // then be lost.
             if reason != ProblemCode::Suspended || state.ended.is_none() {
                 state.ended = Some(reason);
             }
@@ -157,8 +166,8 @@ impl HintQueue {
         }
     }
 
-    /// Waits for a hint or a signal, and moves up to `limit` hints into `buffer`. After a signal
-    /// there may be none. Cancel-safe.
+    /// Waits until a hint is queued or `is_signalled` is set, and moves up to `limit` hints into
+    /// `buffer`. If only the signal was set, no hints are moved. Cancel-safe.
     pub(super) async fn receive(&self, buffer: &mut Vec<Hint>, limit: usize) {
         poll_fn(|context| {
             let mut state = self.state.lock();
@@ -213,8 +222,11 @@ impl QueueState {
         self.skipped_up_to.is_some_and(|(id, seq)| message.conversation == id && message.seq <= seq)
     }
 
-    /// Queues a partial message in place of an earlier text of the same message. Drops it if the
-    /// queue has `hints_max` hints or [`PARTIALS_MAX`] other partial messages.
+    /// Queues a partial message. If an earlier text of the same message is still queued, the new
+    /// text replaces it.
+    ///
+    /// Otherwise the partial message is dropped if the queue has `hints_max` hints or
+    /// [`PARTIALS_MAX`] other partial messages.
     fn push_partial(&mut self, partial: &Arc<PartialMessage>, hints_max: usize) {
         let mut others = 0;
         for hint in &mut self.hints {

@@ -31,15 +31,17 @@ const PARTITIONS: usize = 64;
 pub struct MailboxConfig {
     /// Maximum number of hints queued for one session.
     pub hints_max: usize,
-    /// Drops every n-th hint even though later ones fit. In production this happens when a session
-    /// drains a full mailbox while groups post to it; simulations have no such concurrency and use
-    /// this instead.
+    /// For simulations: drops every n-th hint, even though the mailbox accepts later ones.
+    ///
+    /// In production, such gaps occur when a session drains a full mailbox while Raft groups are
+    /// posting to it. Simulations have no such concurrency, so they use this setting instead.
     pub drop_every: Option<u64>,
 }
 
 type Partition = RwLock<HashMap<UserId, Vec<Arc<HintQueue>>>>;
 
-/// For each user whose state differs from the one that was last taken, whether they are connected now.
+/// The users who have connected or disconnected since the changes were last taken, each with
+/// whether they are connected now.
 type ChangedUsers = Mutex<BTreeMap<UserId, bool>>;
 
 struct RegistryState {
@@ -47,9 +49,11 @@ struct RegistryState {
     partitions: Vec<Partition>,
     /// No other lock is taken while this one is held.
     channels: Mutex<ChannelSubscriptions>,
-    /// Updated under the lock of the user's partition, so that changes are recorded in order.
+    /// One set of changed users for each caller of `track_users`. The sets are updated while the
+    /// lock of the user's partition is held, so that each user's changes are recorded in order.
     trackers: RwLock<Vec<Weak<ChangedUsers>>>,
-    /// The users who may have come, gone, or moved to or from the background, for the directory.
+    /// The users who may have connected, disconnected, or moved to or from the background. The
+    /// directory reads this set.
     activity_changes: Mutex<BTreeSet<UserId>>,
     activity_changed: Notify,
     user_count: AtomicUsize,
@@ -85,7 +89,7 @@ impl SessionRegistry {
         }))
     }
 
-    /// Returns the cache that the events of the connected users keep current.
+    /// Returns the profile cache. The shard events of the connected users keep it up to date.
     pub fn profile_cache(&self) -> &ProfileCache {
         &self.0.profile_cache
     }
@@ -108,8 +112,8 @@ impl SessionRegistry {
         }
         queues.push(Arc::clone(&queue));
         self.0.session_count.fetch_add(1, Ordering::Relaxed);
-        // Pairs with the fence in `is_empty`: either the publisher sees this session, or the
-        // session reads what was written before that call.
+        // Pairs with the fence in `is_empty`. Either the publisher sees this session, or the
+        // session sees everything that the publisher wrote before it called `is_empty`.
         fence(Ordering::SeqCst);
         self.record_activity_change(&identity.user);
         Mailbox { registry: self.clone(), queue }
@@ -118,7 +122,8 @@ impl SessionRegistry {
     /// Starts recording which users connect and disconnect. Those who are connected now count as
     /// having just connected.
     pub(crate) fn track_users(&self) -> UserChanges {
-        // Nobody connects or disconnects between the listing and the start of the recording.
+        // Hold all partition locks, so that no user can connect or disconnect between listing the
+        // users and starting to record changes.
         let partitions = Vec::from_iter(self.0.partitions.iter().map(RwLock::read));
         // The iteration order does not matter.
         let users = partitions.iter().flat_map(|partition| partition.keys());
@@ -132,7 +137,8 @@ impl SessionRegistry {
     fn record_change(&self, user: &UserId, is_connected: bool) {
         for tracker in self.0.trackers.read().iter().filter_map(Weak::upgrade) {
             let mut changed = tracker.lock();
-            // A user's changes alternate, so a second one undoes the first.
+            // A user's connects and disconnects alternate. If the user already has a change that
+            // was not taken yet, the new change undoes it, so remove the entry.
             if changed.remove(user).is_none() {
                 changed.insert(user.clone(), is_connected);
             }
@@ -155,7 +161,8 @@ impl SessionRegistry {
         self.0.activity_changed.notified().await;
     }
 
-    /// Returns whether the user has a session on this node that is not silent.
+    /// Returns whether the user has a session on this node that is not silent. A session is silent
+    /// if its client has stopped responding.
     pub fn is_online(&self, user: &UserId) -> bool {
         let partition = self.partition(user).read();
         partition.get(user).is_some_and(|queues| queues.iter().any(|queue| !queue.is_silent()))
@@ -243,8 +250,10 @@ impl SessionRegistry {
         subscribers.values().for_each(|queue| queue.send(&Hint::Removed(channel)));
     }
 
-    /// Makes every session recheck its conversations in `slots`. A removal may have been missed, so
-    /// the subscriptions there end, before any session can react and subscribe again.
+    /// Makes every session recheck its conversations in `slots`.
+    ///
+    /// The removal of a member may have been missed, so the subscriptions to channels in these
+    /// slots are ended too. They are ended first, before any session can react and subscribe again.
     pub(super) fn mark_slots_lagging(&self, slots: &Range<u16>) {
         self.0.channels.lock().remove_slots(slots);
         for partition in &self.0.partitions {
@@ -313,7 +322,7 @@ impl UserChanges {
         std::iter::from_fn(|| changed.pop_first()).take(limit).collect()
     }
 
-    /// Returns whether any user has connected and was not taken yet.
+    /// Returns whether the changes that have not been taken yet include a user who has connected.
     pub(crate) fn has_new_user(&self) -> bool {
         self.0.lock().values().any(|is_connected| *is_connected)
     }
@@ -377,8 +386,8 @@ impl Mailbox {
         self.queue.skip_up_to(conversation, seq);
     }
 
-    /// Suppresses cursor updates that only change a receipt count, for a session that only reports
-    /// whether all members have a message.
+    /// Suppresses the cursor updates that only change how many members have received or read a
+    /// message. Use it for a session that tells its client only whether all members have.
     pub fn skip_receipt_counts(&self) {
         self.queue.skip_receipt_counts();
     }
@@ -399,8 +408,10 @@ impl Mailbox {
         self.queue.take_lagging_slots()
     }
 
-    /// Forgets that the session has ended or that its user was suspended. The caller must then read
-    /// whether the session is active.
+    /// Clears the record that the session was ended by a sign-out or a suspension, because either
+    /// may have been undone since it was posted.
+    ///
+    /// The caller must then read from the shard whether the session is active.
     pub fn clear_session_end(&self) {
         self.queue.clear_session_end();
     }
@@ -412,7 +423,8 @@ impl Mailbox {
 
     /// Returns why the session was ended, if it was. Check it after every [`Mailbox::receive`].
     ///
-    /// `suspended` may be out of date: a node that lags learns of a suspension after it was lifted.
+    /// The reason `suspended` may be out of date, because a lagging node can learn of a suspension
+    /// after it has been lifted.
     pub fn end_reason(&self) -> Option<ProblemCode> {
         self.queue.end_reason()
     }

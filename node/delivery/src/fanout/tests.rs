@@ -271,7 +271,7 @@ fn channel_post_is_shared_by_the_subscribers_and_reaches_no_other_session() {
     assert!(Arc::ptr_eq(&first, &second), "they share its encodings");
     assert!(try_receive(&former).is_none() && try_receive(&owner).is_none());
 
-    // A closed session's queue must be freed with its hints.
+    // When a session closes, its queue and the hints in it must be freed.
     fake.send_in(id, &alice, None, "unread");
     let hints = try_receive(&one).expect("a hint");
     let Hint::Message(unread) = &hints[0] else { panic!("{hints:?}") };

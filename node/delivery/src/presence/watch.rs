@@ -1,13 +1,15 @@
-//! Presence watch lists: a connection names some users, and is told when they come and go.
+//! Presence watch lists: a connection names some users, and is told when they go online or offline.
 //!
 //! The [`WatchRegistry`] holds the lists of all connections on this node. The [`WatchService`] asks
-//! the [directory](crate::directory) to watch every contact on any of them, and passes each change to
-//! the lists with that user. It does nothing while nothing changes.
+//! the [directory](crate::directory) to watch every contact who is on any of the lists, and passes
+//! each presence change to the lists that contain that user. The service does no work while nothing
+//! changes.
 //!
-//! Only contacts may be watched, as for single presence queries. This is checked when a list is
-//! set, and again when a membership or a setting changes. The remote event stream carries those
-//! events to every node that has sessions. Updates never delay messages: each connection has a
-//! separate buffer that holds only the latest update per user.
+//! A user may watch only their contacts, which is the same rule as for a single presence query.
+//! This is checked when a list is set, and again when a membership or a setting changes. The remote
+//! event stream carries those changes to every node that has sessions. Presence updates never delay
+//! messages, because each connection has a separate buffer for them, which holds only the latest
+//! update per user.
 
 mod lists;
 mod service;
@@ -31,8 +33,8 @@ use lists::WatchLists;
 
 /// Maximum number of users on one watch list. It is more than a screen shows.
 pub const WATCHED_MAX: usize = 500;
-/// Maximum number of changed users that await a contact check. Beyond it, all watch lists are
-/// checked again.
+/// Maximum number of users that are recorded individually as having changed contacts. If more users
+/// are waiting for a contact check, all watch lists are checked again.
 const CHANGED_USERS_MAX: usize = 4096;
 
 /// An update about a watched user.
@@ -40,7 +42,7 @@ const CHANGED_USERS_MAX: usize = 4096;
 pub enum PresenceUpdate {
     /// The user's current presence.
     Status(PresenceStatus),
-    /// The user cannot be watched, or no longer, for this reason.
+    /// The user cannot be watched, or can no longer be watched. The code gives the reason.
     Refused(ProblemCode),
 }
 
@@ -58,7 +60,7 @@ impl PendingUpdates {
     }
 }
 
-/// Users whose contacts have changed. If `all` is set, that may be anyone.
+/// Users whose contacts have changed. If `all` is set, any user's contacts may have changed.
 #[derive(Default)]
 struct ChangedUsers {
     users: BTreeSet<UserId>,
@@ -69,8 +71,8 @@ struct ChangedUsers {
 struct Inner {
     lists: Mutex<WatchLists>,
     list_count: AtomicUsize,
-    /// Users who may have lost a contact or ceased to be one. Raft threads record them here,
-    /// because they must not wait for `lists`.
+    /// Users who may have lost a contact or ceased to be someone's contact. Raft threads record
+    /// these users here instead of updating `lists`, because they must not wait for its lock.
     lost: Mutex<ChangedUsers>,
     /// Users who may have gained a contact or become one.
     gained: Mutex<ChangedUsers>,
@@ -93,8 +95,10 @@ impl WatchRegistry {
         WatchHandle { registry: self.clone(), id, pending }
     }
 
-    /// Locks the lists in order to report from them. Whoever may have ceased to be a contact is
-    /// marked as unverified first, so that nothing more is reported about them.
+    /// Locks the lists for a caller that is about to report presence from them.
+    ///
+    /// Before returning, it marks every watched user who may no longer be a contact as unverified,
+    /// so that nothing more is reported about them.
     fn lock_and_invalidate(&self) -> MutexGuard<'_, WatchLists> {
         let mut lists = self.0.lists.lock();
         let lost = std::mem::take(&mut *self.0.lost.lock());
@@ -125,9 +129,11 @@ pub struct WatchHandle {
 }
 
 impl WatchHandle {
-    /// Replaces the watch list. The connection receives one update for each user, and then one for
-    /// each change. A user beyond the limit of the account or of the node is refused with
-    /// `rate_limited` or `overloaded`, and is not kept on the list.
+    /// Replaces the watch list. The connection receives one initial update for each user, and then
+    /// one for each change.
+    ///
+    /// If the account or the node has reached its limit of list entries, the remaining users are
+    /// refused with `rate_limited` or `overloaded`, and are not kept on the list.
     pub fn set(&self, users: BTreeSet<UserId>) {
         assert!(users.len() <= WATCHED_MAX, "the codec enforces the watch list limit");
         self.registry.0.lists.lock().set(self.id, users);

@@ -1,7 +1,9 @@
-//! The recent events of this node's replicas, in one ring buffer per shard.
+//! Keeps the recent events of this node's replicas for gateways to poll, in one ring buffer per
+//! shard.
 //!
-//! Each event is stored with the index of its log entry, because replicas apply the same entries in
-//! different batches. Nothing is stored while every node serves every shard and no gateway polls.
+//! Each event is stored with the index of its log entry. A batch would not identify a position,
+//! because replicas apply the same entries in different batches. Nothing is stored while every node
+//! serves every shard and no gateway polls.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -18,10 +20,12 @@ use tokio::time::Instant;
 
 use super::protocol::estimated_bytes;
 
-/// Bytes of events for all slots. A shard gets its share, but at least [`SHARD_BYTES_MIN`].
+/// The total size of the stored events, in bytes. Each shard gets a share in proportion to its
+/// slots, but at least [`SHARD_BYTES_MIN`].
 pub(super) const BYTES_MAX: usize = 64 << 20;
 const SHARD_BYTES_MIN: usize = 1 << 20;
-/// Older events are not returned. This covers the failure of a source and the change to another.
+/// Events that are older than this are not returned. It is long enough for a gateway to notice that
+/// its source has failed and to switch to another one.
 pub(super) const AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The events of one batch that concern sessions, each with its log index.
@@ -37,8 +41,8 @@ pub(super) struct BufferTail {
     pub(super) slots: Range<u16>,
     /// The replica has published every event up to this index.
     pub(super) index: u64,
-    /// The batches up to `index` that have later events than the checkpoint. `None` if some of
-    /// those events are no longer stored.
+    /// The batches up to `index` that contain events after the checkpoint. `None` if some of those
+    /// events are no longer stored.
     pub(super) batches: Option<Vec<Arc<StoredBatch>>>,
 }
 
@@ -74,7 +78,8 @@ pub struct EventBuffer(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     rings: RwLock<BTreeMap<GroupId, Mutex<Ring>>>,
-    /// Whether some node does not serve some shard, so that this node may become its source.
+    /// Whether there is a node that does not serve every shard. Such a node may choose this node as
+    /// a source.
     is_needed: AtomicBool,
     published: watch::Sender<()>,
     /// Replaces `AGE_MAX` as the time for which events are kept. The simulator shortens it to
@@ -116,7 +121,8 @@ impl EventBuffer {
             });
             BufferTail { slots: ring.slots.clone(), index, batches }
         });
-        // Entry 0 only lists a new group's members.
+        // A replica at index 0 counts as having no state yet, because entry 0 only lists a new
+        // group's members.
         tail.filter(|tail| tail.index > 0)
     }
 

@@ -23,7 +23,7 @@ pub struct Placement {
     /// The shards that the node serves, with their slots.
     pub(super) local: Vec<(GroupId, Range<u16>)>,
     pub(super) remote: Vec<GroupId>,
-    /// Whether any node does not serve every shard.
+    /// Whether the cluster has a node that serves only some of the shards, or none.
     pub(super) is_partial: bool,
 }
 
@@ -37,11 +37,13 @@ pub trait Topology: Send + Sync + 'static {
     fn shard_of(&self, slot: u16) -> Option<GroupId>;
     /// Returns whether this node's replica of `group` can reach a leader and a quorum.
     fn is_connected(&self, group: GroupId) -> bool;
-    /// Returns the node to poll for `group`, if any is reachable. Replaces a source that lags.
+    /// Returns the node to poll for `group`, if any is reachable. If the current source lags
+    /// behind, another node is chosen.
     fn source(&self, group: GroupId) -> Option<NodeId>;
-    /// Prefers another source of `group` to `node` from now on.
+    /// From now on, prefers any other replica over `node` as the source of `group`.
     fn skip_source(&self, group: GroupId, node: NodeId);
-    /// Returns an index of `group` that no later query is behind.
+    /// Returns a log index of `group` such that every later query sees at least the state at that
+    /// index.
     fn min_index(&self, group: GroupId) -> u64;
     /// Raises [`Topology::min_index`] to `index`.
     fn observe(&self, group: GroupId, slots: &Range<u16>, index: u64);
@@ -70,7 +72,8 @@ impl Topology for ClusterTopology {
         let local = self.remote.local().served_slots();
         let config = self.config.borrow().clone();
         let Some(config) = config else { return Placement { local, ..Placement::default() } };
-        // A local replica that has not applied a split yet still has the new group's slots.
+        // A group also counts as local if it was split off a local replica that has not applied the
+        // split yet, because that replica still has the new group's slots.
         let is_local = |group: GroupId| {
             let split = || config.pending_split_into(group).map(|(_, split)| &split.slots);
             let slots = config.shards.get(&group).map(|shard| &shard.slots).or_else(split);
@@ -101,7 +104,9 @@ impl Topology for ClusterTopology {
 
     fn source(&self, group: GroupId) -> Option<NodeId> {
         let candidates = self.remote.candidates(group);
-        // A replica that has stopped applying cannot tell that from an idle shard.
+        // A replica that has stopped applying entries looks the same in its poll responses as an
+        // idle shard. Use the nodes' reports about their replicas to detect and replace such a
+        // source.
         let replacement = self.reports.replacement(group, &candidates);
         let replacement = replacement.filter(|_| !planted::bug(planted::Bug::StalledSourceKept));
         if let Some(node) = replacement {

@@ -1,18 +1,22 @@
-//! The gateway's side of the remote event stream: one task that keeps one poll in flight to each source.
+//! The gateway's side of the remote event stream: one task that keeps one poll in flight to each
+//! source.
 //!
-//! A source selects events by the users that it knows, and learns of new ones with the next poll.
-//! Suppose that Ben connects while a poll is in flight, and that its response reaches index 20. It
-//! lacks Ben's events, so the checkpoint must not pass any that his session has not read.
+//! A source selects events for the users that it knows about, and learns of new users only with the
+//! next poll. Suppose that Ben connects while a poll is in flight, and that the response covers the
+//! log up to index 20. The response lacks Ben's events. The checkpoint therefore must not advance
+//! past any event that his session has not already read from the shard.
 //!
-//! Every query of this node sees at least a shard's [minimum index](Topology::min_index). If that was
-//! 15 when the poll was sent, Ben's session has read everything up to 15. The gateway therefore
-//! keeps only the events up to 15, raises the minimum index to 20, and sends a poll that names Ben.
-//! From its response the gateway keeps at least the events up to 20, even if Cara has connected
-//! meanwhile. So a stream of new connections delays an event by one round trip at most.
+//! Every query from this node sees a shard's state at least at the [minimum
+//! index](Topology::min_index). If that index was 15 when the poll was sent, Ben's session has read
+//! everything up to 15. The gateway therefore *truncates* the response, keeping only the events up
+//! to 15. It raises the minimum index to 20, and sends a poll that names Ben. From the response to
+//! that poll, the gateway keeps at least the events up to 20, even if Cara has connected meanwhile.
+//! So a stream of new connections delays an event by one round trip at most.
 //!
-//! A failed poll ends its subscription. The next one sends all users first, and only then asks for
-//! events from the old checkpoints. No query is behind a checkpoint, so a session that opened in
-//! between misses nothing and need not wait for the source.
+//! A failed poll ends the gateway's subscription at that source. The next subscription first sends
+//! the source all connected users, and only then asks for the events after the old checkpoints. A
+//! query never sees a state older than the checkpoint, so a session that opened between the two
+//! subscriptions misses nothing and need not wait for the source.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -35,11 +39,12 @@ use super::source::CHECKPOINT_INTERVAL;
 use super::{Origin, RemoteEvents, Waiter};
 use crate::fanout::{SessionRegistry, UserChanges};
 
-/// How often sources are chosen while any shard is remote. Also the pause after a failure.
+/// How often the poller re-evaluates its choice of sources while any shard is remote. It is also
+/// the pause after a failed poll.
 const SOURCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for a poll, not counting the time that it may wait for events.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Most changes of the user set in one poll, which then takes at most 1 MiB.
+/// Maximum number of changes to the user set in one poll. With this limit, a poll is at most 1 MiB.
 const USER_CHANGES_MAX: usize = 4096;
 
 /// Receives the events of remote shards, and decides which shards are remote.
@@ -50,7 +55,7 @@ pub struct RemoteEventPoller {
     pub topology: Arc<dyn Topology>,
     /// This node's own buffer. The poller enables it while some node lacks a shard.
     pub buffer: EventBuffer,
-    /// Receives the events and the gaps.
+    /// Receives the events, and is told of gaps, where events may have been missed.
     pub sink: Arc<dyn ShardListener>,
     /// The sessions on this node.
     pub sessions: SessionRegistry,
@@ -63,20 +68,26 @@ struct Subscription {
     id: u64,
     version: u64,
     groups: Vec<GroupId>,
-    /// Whether the source may run version 0.2, which sends no event indexes. Its response cannot be
-    /// truncated, so every new session waits for it.
+    /// Whether the source may run version 0.2, which does not send the log index of each event. Its
+    /// response therefore cannot be truncated, so every new session has to wait for a poll of this
+    /// source.
     uses_0_2_protocol: bool,
     unsent_users: UserChanges,
-    /// The changes of the user set in the polls since the last one that was answered.
+    /// The changes to the user set that were sent since the last answered poll. They are repeated
+    /// in every poll until one is answered.
     unconfirmed_changes: BTreeMap<UserId, bool>,
     /// Whether the source has been sent all users who were connected when the subscription began.
     has_initial_users: bool,
     /// The sessions that wait for the next poll.
     waiters: Vec<Waiter>,
-    /// The sessions whose poll was answered but truncated. They wait for one more.
+    /// The sessions whose poll was answered, but with a response that had to be truncated. They
+    /// wait for one more poll.
     delayed_waiters: Vec<Waiter>,
-    /// Whether the next poll must be answered at once. It then cannot be abandoned in turn, which
-    /// a stream of new connections would otherwise do for ever.
+    /// Whether the source must answer the next poll at once, without waiting for events.
+    ///
+    /// This is set when a long poll is abandoned. Only long polls can be abandoned, so the
+    /// replacement poll is sure to run to its end. Otherwise a stream of new connections could keep
+    /// every poll from completing.
     is_urgent: bool,
     in_flight: Option<PendingPoll>,
 }
@@ -87,13 +98,14 @@ struct PendingPoll {
     changes_users: bool,
     /// Whether all changes of the user set fit in the poll.
     has_all_users: bool,
-    /// The minimum index of each shard before those changes were taken.
+    /// The minimum index of each shard, read before the poll's user changes were collected.
     min_indexes: BTreeMap<GroupId, u64>,
     waiters: Vec<Waiter>,
 }
 
 impl Subscription {
-    /// Gives up a poll that waits for events, so that the next one is sent now.
+    /// If the poll in flight is a long poll, which waits for events, drops it so that the next poll
+    /// can be sent now.
     fn abandon_long_poll(&mut self) {
         self.is_urgent |= self.in_flight.take_if(|poll| poll.may_wait).is_some();
     }
@@ -131,11 +143,16 @@ impl RemoteEventPoller {
         }
     }
 
-    /// Records where each shard's events come from, and returns the remote shards. A change of
-    /// origin is a gap: at once for a local shard, and with its first response for a remote one.
+    /// Records where each shard's events come from, and returns the remote shards.
+    ///
+    /// If a shard's origin changes, the sessions are told of a gap in its events. For a shard that
+    /// became local, the gap is reported at once. For a shard that became remote, it is reported
+    /// when the first response arrives.
     fn update_origins(&self) -> Vec<GroupId> {
-        // Locked first, so that a split that is applied meanwhile is not undone, and so that no
-        // resume token is issued between the change and its gap.
+        // Take the lock before reading the placement, for two reasons. First, a split could
+        // otherwise be applied after the read, and the stale placement would undo the origin that
+        // the split has recorded. Second, no resume token may be issued after an origin has changed
+        // but before its gap is reported.
         let mut origins = self.feed.0.origins.write();
         let placement = self.topology.placement();
         self.buffer.set_needed(placement.is_partial);
@@ -171,8 +188,8 @@ impl RemoteEventPoller {
         subscriptions.retain(|node, it| {
             by_source.contains_key(node) && it.uses_0_2_protocol == uses_0_2_protocol
         });
-        // Set before `track_users`, so that each session either is among a new subscription's
-        // initial users or sees the flag and waits in `subscribe`.
+        // Set this flag before calling `track_users`. Then each session either is among a new
+        // subscription's initial users, or sees the flag and waits in `subscribe`.
         self.feed.0.has_sources.store(!by_source.is_empty(), Ordering::SeqCst);
         for (node, groups) in by_source {
             let subscription = subscriptions.entry(node).or_insert_with(|| Subscription {
@@ -195,7 +212,8 @@ impl RemoteEventPoller {
         }
     }
 
-    /// Passes each request of a session to the subscriptions that it concerns.
+    /// Handles the sessions' pending calls of `subscribe` and `expedite`, by passing each one to
+    /// the subscriptions that it affects.
     fn handle_requests(&self, subscriptions: &mut Subscriptions) {
         let requests = std::mem::take(&mut *self.feed.0.requests.lock());
         for (slot, waiter) in requests.subscribers {
@@ -281,8 +299,8 @@ impl RemoteEventPoller {
             subscriptions.remove(&node);
             return;
         };
-        // The minimum indexes rise before `has_new_user` is called, so that a user who connects
-        // after that call reads everything in this response.
+        // Raise the minimum indexes before calling `has_new_user`. A user who connects after that
+        // call then reads a state that already includes everything in this response.
         for update in &updates {
             if let Some(progress) = &update.progress {
                 self.topology.observe(GroupId(update.group), &progress.slots, progress.index);
@@ -315,7 +333,8 @@ impl RemoteEventPoller {
 
     /// Posts what `group` has applied since the checkpoint `after`, and advances the checkpoint.
     fn apply(&self, group: GroupId, after: Option<u64>, progress: Progress) {
-        // The shard has become local, or another source has answered first.
+        // Ignore the response if the checkpoint is no longer the one that the poll asked about.
+        // That happens if the shard has become local, or if another source has answered first.
         if self.feed.origin(group) != Some(Origin::Remote { checkpoint: after }) {
             return;
         }
@@ -324,8 +343,8 @@ impl RemoteEventPoller {
             metrics::counter!("synod_remote_events_total").increment(events.len() as u64);
             events.into_iter().for_each(|event| event.post(&*self.sink, &self.sessions));
         } else {
-            // A gap, or the first response. Sessions now reload at this index or later, so the
-            // checkpoint skips the events that are older than what they will read.
+            // This is a gap or the first response. Sessions will now reload the shard's state at
+            // the minimum index or later, so the checkpoint can skip the events before that index.
             index = self.topology.min_index(group);
             metrics::counter!("synod_remote_event_gaps_total")
                 .increment(u64::from(after.is_some()));
@@ -338,7 +357,8 @@ impl RemoteEventPoller {
     }
 }
 
-/// Waits for any poll in flight to end. The caller must then remove it. Cancel-safe.
+/// Waits until any poll in flight ends, and returns its source and its response. The caller must
+/// then remove that poll from its subscription. Cancel-safe.
 async fn next_response(subscriptions: &mut Subscriptions) -> (NodeId, Option<Vec<ShardUpdate>>) {
     poll_fn(|context| {
         for (node, subscription) in subscriptions.iter_mut() {

@@ -15,26 +15,36 @@ use crate::fanout::{CursorUpdate, Hint, SessionRegistry};
 const EVENT_BYTES: usize = 384;
 const USER_BYTES: usize = 64;
 
-/// Asks for the events after some checkpoints that concern the gateway's users.
+/// A gateway's request for the events that concern its users, starting after a checkpoint in each
+/// shard.
 ///
-/// The source keeps the gateway's user set. The response is `None` if it does not have that set, or
-/// has a later `version` of it, and the gateway must then start a new subscription.
+/// Between polls, the source remembers which users are connected to the gateway (the *user set*).
+/// The response is `None` if the source does not have that set, or has a later `version` of it. The
+/// gateway must then start a new subscription.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Poll {
     /// A random number that identifies the user set.
     pub(super) subscription: u64,
-    /// How many polls of this subscription were sent before. Version 0 creates the user set.
+    /// The number of polls that were sent in this subscription before this one. The poll with
+    /// version 0 creates the user set.
     pub(super) version: u64,
-    /// Users and whether they are connected: all changes since the last poll that was answered. So
-    /// a poll can be abandoned for a new one, whether or not it has arrived.
+    /// All changes to the user set since the last poll that was answered, each as a user and
+    /// whether they are connected.
+    ///
+    /// Because unconfirmed changes are repeated, the gateway can abandon a poll and send a new one,
+    /// whether or not the source received the old one.
     pub(super) user_changes: Vec<(UserId, bool)>,
     /// Group ids with their checkpoints.
     pub(super) shards: Vec<(u32, Option<u64>)>,
-    /// Whether the source waits for an event.
+    /// Whether this is a long poll, for which the source may delay its response until there is an
+    /// event.
     pub(super) may_wait: bool,
-    /// If set, as it is from feature level 3 on, the source applies `user_changes` before it selects
-    /// events. Otherwise it applies them afterwards, as version 0.2 does. In that protocol a poll
-    /// with changes may not wait, and `version` counts only such polls.
+    /// Whether the source applies `user_changes` before it selects events. This is set from feature
+    /// level 3 on.
+    ///
+    /// If it is not set, the source applies the changes afterwards, as version 0.2 does. In that
+    /// protocol, a poll with user changes is not allowed to wait for events, and `version` counts
+    /// only the polls with user changes.
     #[serde(default)]
     pub(super) applies_changes_first: bool,
 }
@@ -54,11 +64,13 @@ impl PeerRequest for Poll {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ShardUpdate {
     pub(super) group: u32,
-    /// The checkpoint of the poll.
+    /// The checkpoint that the poll gave for this shard.
     pub(super) after: Option<u64>,
-    /// `None` if the source has no replica.
+    /// What the shard has applied since that checkpoint, or `None` if the source has no replica of
+    /// the shard.
     pub(super) progress: Option<Progress>,
-    /// Whether the replica lags or is cut off from its group, so that another is a better source.
+    /// Whether the source's replica lags or is cut off from its group. If so, the gateway should
+    /// switch to another source.
     pub(super) is_stale: bool,
 }
 
@@ -76,8 +88,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Leaves out what the shard has applied after `index`, so that the next poll returns it again.
-    /// Returns whether any event was left out.
+    /// Removes everything that the shard applied after `index`, so that the next poll returns it
+    /// again. Returns whether any event was removed.
     pub(super) fn truncate(&mut self, index: u64) -> bool {
         let Some(events) = &mut self.events else { return false };
         let kept = self.event_indexes.partition_point(|at| *at <= index);
@@ -87,8 +99,10 @@ impl Progress {
     }
 }
 
-/// A [`ShardEvent`] that names only the recipients on one gateway. The messages and changes of a
-/// channel name none, because the gateway knows its subscribers.
+/// A [`ShardEvent`] whose recipients are narrowed down to the users of one gateway.
+///
+/// The messages and changes of a channel list no recipients, because the gateway itself knows which
+/// of its sessions have subscribed to the channel.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RemoteEvent {
     Message(Arc<Message>, Audience),
@@ -101,11 +115,12 @@ pub(super) enum RemoteEvent {
 }
 
 impl RemoteEvent {
-    /// Returns the form of `event` for a gateway with `users`, if that gateway needs it.
+    /// Converts `event` for a gateway whose connected users are `users`. Returns `None` if that
+    /// gateway does not need the event.
     ///
-    /// Every gateway with users gets the changes of membership and visibility, because they decide
-    /// whose presence its users may watch. It also gets the messages, changes and deletion of every
-    /// channel, so subscribing to one needs no request to the source.
+    /// Every gateway with users gets all changes of membership and visibility, because they
+    /// determine whose presence its users may watch. It also gets the messages, changes and
+    /// deletion of every channel, so subscribing to a channel needs no request to the source.
     pub(super) fn select(event: &ShardEvent, users: &BTreeSet<UserId>) -> Option<Self> {
         match event {
             _ if users.is_empty() => None,
@@ -173,8 +188,8 @@ impl RemoteEvent {
     }
 }
 
-/// Returns the part of `audience` that is among `users`, unless it is empty. That of a channel is
-/// always returned, without members.
+/// Returns `audience` with only the members that are in `users`, or `None` if there are none. A
+/// channel's audience is always returned, without members.
 fn narrow(audience: &Audience, users: &BTreeSet<UserId>) -> Option<Audience> {
     let is_channel = audience.is_channel;
     let members = if is_channel { BTreeMap::new() } else { members_among(audience, users) };
@@ -185,7 +200,8 @@ fn narrow(audience: &Audience, users: &BTreeSet<UserId>) -> Option<Audience> {
     })
 }
 
-/// Iterates over the members or the users, whichever are fewer.
+/// Returns the members of `audience` who are in `users`. For speed, it iterates over the smaller of
+/// the two sets.
 fn members_among(audience: &Audience, users: &BTreeSet<UserId>) -> BTreeMap<UserId, Member> {
     let owned = |(user, member): (&UserId, &Member)| (user.clone(), *member);
     let members = &audience.members;
@@ -201,7 +217,8 @@ pub(super) fn estimated_bytes(event: &ShardEvent) -> Option<usize> {
     let content = match event {
         ShardEvent::Message { message, .. } => message.body.byte_len(),
         ShardEvent::Change { change, audience } => match change.kind {
-            // Other events share their audience with earlier ones.
+            // These changes create a new audience, so its memory is counted. Other events share
+            // their audience with earlier events.
             ChangeKind::Added { .. } | ChangeKind::Removed { .. } | ChangeKind::RoleSet { .. } => {
                 encoded_len(&**change) + audience.members.len() * USER_BYTES
             }

@@ -1,4 +1,5 @@
-//! Answers the polls of gateways. Events are filtered here, not on the Raft threads.
+//! The source's side of the remote event stream: answers the polls of gateways. Each gateway's
+//! events are selected here, so that this work stays off the Raft threads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,14 +15,20 @@ use super::buffer::{AGE_MAX, BufferTail, EventBuffer};
 use super::cluster::Topology;
 use super::protocol::{Poll, Progress, RemoteEvent, ShardUpdate};
 
-/// A poll without events is answered after this long, with new checkpoints.
+/// If a poll finds no events for this long, it is answered anyway, so that the gateway gets new
+/// checkpoints.
 pub(super) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// It is also answered once it has passed this many events, so that the gateway's checkpoints stay
-/// within the buffer of a busy shard.
+/// A waiting poll is also answered once the source has scanned this many events for it, even if
+/// none concerns the gateway.
+///
+/// Otherwise a busy shard's buffer could drop the events after the gateway's checkpoint before the
+/// checkpoint has advanced.
 const SCANNED_EVENTS_MAX: usize = 512;
-/// A response ends with the log entry that reaches this size.
+/// The target size of a response. The log entry with which the response reaches this size is the
+/// last one included.
 const RESPONSE_BYTES_TARGET: usize = 1 << 20;
-/// A log entry that would take a response beyond this size is reported as a gap.
+/// The maximum size of a response. If a log entry's events would make the response larger, the
+/// source reports a gap for that shard instead of sending its events.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// The user set of one gateway.
@@ -47,7 +54,7 @@ impl RemoteEventSource {
         Arc::new(Self { buffer, topology, subscribers: Mutex::default() })
     }
 
-    /// Answers polls from now on.
+    /// Registers the RPC handler that answers polls.
     pub fn register(self: Arc<Self>, handlers: &RpcHandlers) {
         handlers.register(move |from, poll: Poll| Arc::clone(&self).answer(from, poll));
     }
@@ -103,7 +110,8 @@ impl RemoteEventSource {
     fn find_subscriber(&self, from: NodeId, poll: &Poll) -> Option<Arc<Mutex<Subscriber>>> {
         let mut subscribers = self.subscribers.lock();
         let now = Instant::now();
-        // A late copy of the first poll must not empty the user set.
+        // Create an empty user set only for a new subscription. A duplicate of the first poll may
+        // arrive late, and it must not reset the existing set.
         let is_known = |it: &Arc<Mutex<Subscriber>>| it.lock().subscription == poll.subscription;
         if poll.version == 0 && !subscribers.get(&from).is_some_and(is_known) {
             let subscriber = Subscriber {
@@ -115,13 +123,15 @@ impl RemoteEventSource {
             };
             subscribers.insert(from, Arc::new(Mutex::new(subscriber)));
         }
-        // One that is locked is being polled.
+        // A subscriber whose lock is held is being polled right now, so keep it.
         subscribers.retain(|_, it| it.try_lock().is_none_or(|it| now <= it.polled_at + AGE_MAX));
         subscribers.get(&from).cloned()
     }
 
-    /// Moves `updates`, which have no events yet, past what their shards have published since.
-    /// Returns the number of events examined.
+    /// Fills each of `updates` with the events that its shard has published since the last scan,
+    /// and advances its index. Returns the number of events examined.
+    ///
+    /// The updates must have no events yet.
     fn advance(&self, updates: &mut [ShardUpdate], users: &BTreeSet<UserId>) -> usize {
         let share = RESPONSE_BYTES_TARGET / updates.len().max(1);
         let mut scan = Scan { users, share, bytes: 0, scanned: 0 };
@@ -163,7 +173,8 @@ impl Subscriber {
     }
 }
 
-/// Returns whether the gateway must act on `update`: it has events, a gap or no replica.
+/// Returns whether the gateway must act on `update`, because it has events, reports a gap, or says
+/// that the source has no replica.
 fn has_news(update: &ShardUpdate) -> bool {
     let events = update.progress.as_ref().and_then(|progress| progress.events.as_ref());
     events.is_none_or(|events| !events.is_empty())
@@ -174,13 +185,14 @@ struct Scan<'a> {
     users: &'a BTreeSet<UserId>,
     /// Each shard's part of [`RESPONSE_BYTES_TARGET`].
     share: usize,
-    /// The size of the events of the shards so far.
+    /// The total size of the events selected from the shards that were scanned so far.
     bytes: usize,
     scanned: usize,
 }
 
 impl Scan<'_> {
-    /// Selects the gateway's events after index `after`. Never stops within a log entry.
+    /// Selects the events after index `after` that concern the gateway. If it stops early because
+    /// of the size limit, it does so only between two log entries.
     fn select(
         &mut self,
         BufferTail { slots, mut index, batches }: BufferTail,

@@ -22,7 +22,7 @@ use crate::fanout::{Fanout, Hint, Mailbox, SessionRegistry};
 
 const SHARD: GroupId = GroupId(1);
 const SLOTS: Range<u16> = 0..1024;
-/// A slot of `SHARD`, wherever the users are.
+/// A slot that belongs to `SHARD`, whether or not the test puts the users in that shard.
 const REMOTE_SLOT: u16 = 1;
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 /// Long enough for any retry. Time is virtual.
@@ -32,13 +32,13 @@ const SETTLE: Duration = Duration::from_secs(5);
 struct FakeTopology {
     placement: Mutex<Placement>,
     sources: Mutex<Vec<Arc<RemoteEventSource>>>,
-    /// The index in `sources` of the source of every shard.
+    /// The index in `sources` of the replica that is currently polled. All shards use the same one.
     current: AtomicUsize,
     /// While set, polls are answered but the responses are lost.
     loses_responses: AtomicBool,
     is_isolated: AtomicBool,
     has_old_nodes: AtomicBool,
-    /// Whether the users' own shard is another than the one that is polled.
+    /// Whether the users' own shard is different from the shard that is polled.
     are_users_local: AtomicBool,
     polls: AtomicUsize,
     min_indexes: Mutex<BTreeMap<GroupId, u64>>,
@@ -181,7 +181,8 @@ fn apply(listener: &dyn ShardListener, group: GroupId, name: &str, indexes: &[u6
     listener.on_applied(group, indexes[indexes.len() - 1], &[].into());
 }
 
-/// Asserts that `mailbox` gets the events of exactly these entries, and a gap for exactly `gap`.
+/// Asserts that `mailbox` gets exactly the events of the log entries `indexes`, and is told of a
+/// gap in exactly the slots `gap`.
 async fn expect(mailbox: &Mailbox, indexes: &[u64], gap: Option<Range<u16>>) {
     sleep(SETTLE).await;
     let mut hints = Vec::new();
@@ -246,7 +247,8 @@ async fn session_neither_waits_for_nor_polls_another_shard_and_misses_none_of_it
     let bob = fixture.connect("bob").await;
     assert_eq!(started.elapsed(), Duration::ZERO);
     assert_eq!(fixture.topology.polls.load(Ordering::SeqCst), polls);
-    // The poll in flight does not name Bob, and Alice's event ends it.
+    // The poll in flight was sent before Bob connected, so it does not name him. Alice's event
+    // makes the source answer that poll.
     fixture.apply_on_both("bob", &[11]);
     fixture.apply_on_both("alice", &[12]);
     expect(&bob, &[11], None).await;
@@ -267,7 +269,8 @@ async fn stream_of_new_connections_delays_an_event_by_one_round_trip() {
         fixture.apply_on_both("alice", &[11 + step]);
         sleep(ROUND_TRIP / 2).await;
         alice.take_all(&mut hints);
-        // An event waits for the poll in flight, for the one that sees it, and for one more.
+        // An event is delayed by up to three polls: the one in flight, the one that first returns
+        // the event, and one more.
         assert!(hints.len() as u64 + 6 > step, "{} events after {step} steps", hints.len());
     }
     expect(&alice, &Vec::from_iter(11 + hints.len() as u64..51), None).await;
@@ -353,7 +356,8 @@ async fn local_replica_counts_only_once_it_is_served_and_past_what_was_seen() {
     assert_eq!(fixture.feed.checkpoints(&[(1, 8)].into()), [(1, 10)].into());
     apply(&local, SHARD, "alice", &[9, 10, 11]);
     fixture.apply_on_both("alice", &[11]);
-    // The split announces the new shard, and so does its state machine when it opens.
+    // `on_started` is called twice for a new shard: once by the split, and once when the shard's
+    // state machine opens.
     local.on_started(GroupId(2), 512..1024, 11);
     local.on_started(GroupId(2), 512..1024, 11);
     apply(&local, GroupId(2), "alice", &[12]);
@@ -370,7 +374,8 @@ async fn replayed_split_does_not_hide_the_events_of_the_new_shard() {
     let local = fixture.local_listener();
     fixture.serve_locally(vec![(SHARD, SLOTS)]);
     expect(&alice, &[], Some(SLOTS)).await;
-    // The gateway has seen the parent at entry 10, and its own replica now applies entry 8.
+    // The gateway has already received the parent's events up to entry 10 from another node. Its
+    // own replica now replays entry 8, which is the split.
     local.on_started(child, 512..1024, 8);
     fixture.serve_locally(vec![(SHARD, 0..512), (child, 512..1024)]);
     expect(&alice, &[], Some(512..1024)).await;
@@ -388,7 +393,8 @@ async fn buffer_is_bounded_by_age_and_size_and_empty_unless_needed() {
     assert!(covers(&events, 10) && !covers(&events, 9));
     sleep(buffer::AGE_MAX * 2).await;
     assert!(covers(&events, 11) && !covers(&events, 10));
-    // More than a sixteenth of the buffer, since every event takes over 256 bytes.
+    // Every event takes over 256 bytes, so this many events exceed the shard's share of the buffer,
+    // which is a sixteenth.
     let last = 11 + (buffer::BYTES_MAX / 16 / 256) as u64;
     (12..=last).for_each(|index| apply(&events, SHARD, "alice", &[index]));
     assert!(covers(&events, last - 100) && !covers(&events, 11));

@@ -2,8 +2,9 @@
 //! reconnecting device which of its messages were delivered or read in the meantime.
 //!
 //! Recent entries are exact. Older ones are merged, more coarsely the older they are. A device that
-//! was offline for a moment learns about that moment, and one that was offline for a day perhaps
-//! about two days. The result may include too much, but never too little.
+//! was offline for a moment gets only the movements of that moment, while one that was offline for
+//! a day may get those of the last two days. A result may therefore include extra movements, but
+//! never omits one.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -40,7 +41,8 @@ impl CursorAdvance {
     }
 }
 
-/// Hashes a user id, which would otherwise take as much memory as the rest of an entry.
+/// Hashes a user id. Entries store the hash, because the id itself would take as much memory as the
+/// rest of an entry.
 fn hash_user(user: &UserId) -> u64 {
     let mut hasher = DefaultHasher::new();
     user.hash(&mut hasher);
@@ -62,9 +64,12 @@ struct HistoryEntry {
 pub(super) struct CursorHistory(Vec<HistoryEntry>);
 
 impl CursorHistory {
-    /// Records an advance in the batch with the first and last log index `indexes`, which must not
-    /// precede any earlier one. Replicas apply different batches, so an index that a query got from
-    /// another replica may lie within it. The advance then counts on both sides of that index.
+    /// Records an advance in the batch that covers the log indexes `first_index` to `last_index`.
+    /// Batches must be recorded in log order.
+    ///
+    /// Replicas group entries into batches differently, so a query may use an index from another
+    /// replica that lies inside this batch. The advance then counts as both before and after that
+    /// index.
     pub(super) fn record(&mut self, first_index: u64, last_index: u64, advance: &CursorAdvance) {
         if self.0.len() == ENTRIES_MAX {
             self.merge_closest_pair(last_index);
@@ -78,8 +83,11 @@ impl CursorHistory {
         });
     }
 
-    /// Merges two adjacent entries. A device that disconnected between them then receives updates
-    /// about both, so this picks the pair that overstates its offline time by the smallest ratio.
+    /// Merges two adjacent entries to make space.
+    ///
+    /// A device that disconnected between the two entries then receives the updates of both, as if
+    /// it had been offline for longer than it was. This function picks the pair for which the ratio
+    /// of the apparent to the real offline time is smallest.
     fn merge_closest_pair(&mut self, now: u64) {
         let age = |index: u64| now - index + 1;
         let age_ratio = |at: &usize| {

@@ -1,11 +1,13 @@
 //! Tracks recently changed conversations and the log index of each change, per shard.
 //!
-//! A conversation also counts as changed for a user when their shard changes its entry in their list.
-//! That, and a hidden read, is a *private* change. It does not count for other users, whose resumed
-//! connections would otherwise be sent the conversation's status, and so learn that somebody has read.
+//! A conversation also counts as changed for a user when its entry in that user's conversation list
+//! changes. Such a change is *private*, and so is a read that is hidden from the other members. A
+//! private change counts only for its own user. If it counted for the others, their resumed
+//! connections would be sent the conversation's status, which would reveal that somebody has read
+//! it.
 //!
-//! Recent cursor movements are tracked as well. Updates arrive on the Raft threads, after the
-//! events of the same batch, and never wait.
+//! Recent cursor movements are tracked as well. The Raft threads record a batch's changes here
+//! after they have published its events, and never wait while doing so.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -21,12 +23,15 @@ use shard::state::{ShardEvent, ShardListener};
 use super::AppliedIndexes;
 use super::cursor_history::{CursorAdvance, CursorHistory};
 
-/// Number of conversations tracked per slot of a shard. Each takes about 160 bytes, plus up to 400
-/// if cursors move and 128 for private changes: about 45 MB for all slots, and 180 MB at most. A device
-/// whose token is older than a shard's tracked changes checks all of its conversations in that shard.
+/// Number of conversations tracked per slot of a shard.
+///
+/// Each conversation takes about 160 bytes, plus up to 400 if cursors move and 128 for private
+/// changes. For all slots, that is about 45 MB, and 180 MB at most. If a device's token is older
+/// than the changes that are still tracked for a shard, the device checks all of its conversations
+/// in that shard.
 const TRACKED_PER_SLOT: usize = 16;
-/// The most users whose private changes of one conversation are told apart. An older one then counts as
-/// a change for all.
+/// Maximum number of users whose private changes to one conversation are tracked separately. If
+/// there are more, the oldest private change is treated as a change for all users.
 const PRIVATE_CHANGES_MAX: usize = 8;
 
 /// The recent changes of one conversation.
@@ -36,7 +41,8 @@ struct ChangeRecord {
     index: u64,
     /// The log index of the last change that counts for all users.
     shared_index: u64,
-    /// The log index of each user's last private change after that, oldest first.
+    /// For each user with a private change after `shared_index`, the log index of their last such
+    /// change. The oldest comes first.
     private: Vec<(UserHash, u64)>,
     cursor_history: CursorHistory,
 }
@@ -72,13 +78,16 @@ struct ShardChanges {
     tracked_after: u64,
     /// Ordered by last change, so the highest index comes first.
     records: LruCache<ConversationId, ChangeRecord>,
-    /// The groups that were split off by the batch that is being published. That batch may have
-    /// changed their conversations, so their indexes are withheld until its events are out.
+    /// The groups that were split off by the batch that is being published.
+    ///
+    /// That batch may have changed conversations of the new groups, so the new groups' indexes are
+    /// not reported until the batch's events have been published.
     unpublished_splits: Vec<u32>,
 }
 
 impl ShardChanges {
-    /// Returns the entry of `indexes` for this shard, `group`, if every later change is tracked.
+    /// Returns the index that `indexes` has for `group`, which is this shard. Returns `None` if it
+    /// has none, or if some changes after that index are no longer tracked.
     fn tracked_index(&self, group: u32, indexes: &AppliedIndexes) -> Option<u64> {
         indexes.get(&group).copied().filter(|index| *index >= self.tracked_after)
     }
@@ -97,8 +106,8 @@ impl ShardChanges {
 #[derive(Clone, Default)]
 pub struct RecentChanges {
     shards: Arc<Mutex<BTreeMap<u32, Arc<Mutex<ShardChanges>>>>>,
-    /// Cursor advances of the batches being published, whose log index is only reported after their
-    /// events.
+    /// Cursor advances from the batches that are being published. They wait here because a batch's
+    /// log index is only reported after its events.
     pending_advances: Arc<Mutex<Vec<CursorAdvance>>>,
 }
 
@@ -122,8 +131,10 @@ impl RecentChanges {
             .is_some_and(|shard| shard.lock().tracked_index(group.0, indexes).is_some())
     }
 
-    /// Returns whether `group` has changed conversation `id` for `user`, or its entry in their list,
-    /// after `indexes`. Returns `None` if its record does not reach back that far.
+    /// Returns whether, after `indexes`, `group` has changed conversation `id` in a way that counts
+    /// for `user`, or has changed its entry in that user's list.
+    ///
+    /// Returns `None` if the group's changes are not tracked that far back.
     pub fn has_changed(
         &self,
         group: GroupId,
@@ -138,8 +149,10 @@ impl RecentChanges {
     }
 
     /// Returns the seq ranges of conversation `id` that users other than `user` received or read
-    /// between two sets of indexes. The result may include extra messages, but omits none as long
-    /// as [`RecentChanges::covers`] holds for `since` afterwards.
+    /// between the indexes `since` and `until`.
+    ///
+    /// The result may include extra messages. It omits none, provided that
+    /// [`RecentChanges::covers`] still returns `true` for `since` after this call.
     pub fn cursor_changes(
         &self,
         group: GroupId,
@@ -149,7 +162,8 @@ impl RecentChanges {
         until: &AppliedIndexes,
     ) -> SeqRanges {
         let Some(shard) = self.shard(group) else { return SeqRanges::default() };
-        // Without an upper bound, no hint can be relied on to report the later advances.
+        // Advances after `until` are normally left to the session's hints. If `until` has no index
+        // for this group, no hint can be relied on, so include all later advances.
         let since = since.get(&group.0).copied().unwrap_or_default();
         let until = until.get(&group.0).copied().unwrap_or(u64::MAX);
         let shard = shard.lock();
@@ -179,7 +193,8 @@ impl RecentChanges {
         };
         let mut shards = self.shards.lock();
         shards.remove(&group.0);
-        // Only a split starts a shard in the slots of another.
+        // If another shard has the new shard's slots, it is the parent: only a split starts a shard
+        // in another shard's slots.
         for parent in shards.values() {
             let mut parent = parent.lock();
             if parent.slots.contains(&shard.slots.start) {
@@ -198,8 +213,10 @@ impl RecentChanges {
     fn record_batch(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
         let shard = self.shard(group).expect("a shard is registered before its first batch");
         let mut shard = shard.lock();
-        // Every conversation in which this batch has visibly moved a cursor is in `conversations`. The
-        // advances in the conversations of other shards are for those shards to record.
+        // Take this batch's advances from the pending list, which all shards share. An advance
+        // belongs to this batch only if its conversation is in `conversations`, which includes
+        // every conversation in which the batch has visibly moved a cursor. Leave the advances in
+        // other shards' conversations for those shards to record.
         let slots = shard.slots.clone();
         let was_split = !shard.unpublished_splits.is_empty();
         let is_in_batch = |advance: &mut CursorAdvance| {

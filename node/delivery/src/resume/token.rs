@@ -20,12 +20,13 @@ pub type AppliedIndexes = BTreeMap<u32, u64>;
 
 /// The format version. Tokens of any other version are ignored.
 const VERSION: u8 = 2;
-/// Maximum number of unacknowledged conversations in a token. With more, no token is issued; an
-/// older one works as well.
+/// Maximum number of unacknowledged conversations in a token. If there are more, no new token is
+/// issued; the client's older token still works.
 const UNACKED_MAX: usize = 64;
-/// The count that means that the unacknowledged conversations are not known.
+/// The special value of the encoded `unacked` count which means that the unacknowledged
+/// conversations are not known.
 const UNACKED_UNKNOWN: u16 = u16::MAX;
-/// Maximum number of groups in a token: those of the largest cluster, with headroom.
+/// Maximum number of groups in a token. This is enough for the largest cluster, with headroom.
 const GROUPS_MAX: usize = 1024;
 const MAC_BYTES: usize = 32;
 /// Maximum length of an accepted token. It fits the maximum number of groups and conversations in
@@ -55,8 +56,11 @@ pub struct ResumeToken {
     /// Whether the user was in any channel. The next connection must subscribe to those even if
     /// they have not changed.
     pub has_channels: bool,
-    /// Whether the connection may have been sent heads in place of messages. `unacked` lacks those
-    /// conversations, so the token serves only a connection that takes heads too.
+    /// Whether the connection may have been sent only the heads of some conversations instead of
+    /// their messages.
+    ///
+    /// Those conversations are not listed in `unacked`, although the device lacks their messages.
+    /// So only a connection that also accepts heads can use the token.
     pub has_heads: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Admin endpoints for admission: nodes join with a join token, operators register with a claim,
-//! and existing operators create both.
+//! Admin endpoints that admit new nodes and operators. A node joins with a join token, and an
+//! operator registers with a claim. Existing operators create both kinds of secret.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ pub(super) async fn join(
         );
         return Err(invalid_field("names", problem).into());
     }
-    // Only version 0.1 supports no higher level.
+    // A node that supports only the first feature level runs version 0.1.
     if request.max_level == cluster_config::FeatureLevel::FIRST {
         let detail = format!(
             "the joining node runs version 0.1: install the cluster's version on it. \
@@ -104,16 +104,19 @@ pub(super) async fn join(
     Ok((StatusCode::CREATED, Json(response)))
 }
 
-/// Returns whether the node with this key was admitted but has not reported ready yet. Such a node
-/// may repeat its request, because the response may have been lost after its single-use token was
-/// consumed. Later the public key proves nothing, since the node presents it on every connection.
+/// Returns whether the node with this key was admitted but has not reported ready yet.
+///
+/// Such a node may repeat its join request without a valid token. The first request may have
+/// consumed its single-use token, and the response may then have been lost. The exception ends once
+/// the node is ready: the node then presents its public key on every connection, so knowing that
+/// key proves nothing.
 fn is_joining(config: &ClusterConfig, identity: Fingerprint) -> bool {
     let node = config.node_by_identity(identity).and_then(|node| config.nodes.get(&node));
     node.is_some_and(|node| node.state == NodeState::Joining)
 }
 
-/// Rejects a replacement token if the node that it replaces has since been removed. The joining
-/// node has never seen that node, so the error explains it.
+/// Rejects a replacement token if the node that it replaces has since been removed. The error
+/// explains this in full, because the joining node knows nothing about the replaced node.
 fn check_replaced_node_exists(config: &ClusterConfig, secret: Fingerprint) -> Result<(), Problem> {
     let token = config.admission.join_tokens.iter().find(|token| token.secret == secret);
     match token.and_then(|token| token.replaces) {
@@ -128,8 +131,12 @@ fn check_replaced_node_exists(config: &ClusterConfig, secret: Fingerprint) -> Re
     }
 }
 
-/// Rejects a node with the peer address of a member that it does not replace. It has most likely lost
-/// that member's disk, and would look like a working node while the member's votes are still missing.
+/// Rejects a joining node that has the peer address of an existing member, unless it replaces that
+/// member.
+///
+/// Most likely the joining node is the member's machine, which has lost its disk. If it were
+/// admitted as an additional node, the machine would appear to work, although the groups would
+/// still lack the old member's votes.
 fn check_address_is_free(
     config: &ClusterConfig,
     secret: Fingerprint,
@@ -211,7 +218,8 @@ pub(super) async fn claim(
     Ok((StatusCode::CREATED, Json(ClaimResponse { name })))
 }
 
-/// The length of 32 random bytes in base64, which cannot be guessed.
+/// The minimum length of an operator's token. It is the length of 32 random bytes in base64, which
+/// is too long to guess.
 const TOKEN_BYTES_MIN: usize = 43;
 
 /// Create a join token
@@ -253,7 +261,8 @@ pub(super) async fn create_join_token(
     admin
         .execute_or_simulate(&operator_name, &config, &Command::AddJoinToken(record), dry_run)
         .await?;
-    // A dry-run token is not stored in the metadata group, so it would be useless.
+    // Do not return the token after a dry run. The metadata group has not stored it, so it would
+    // not work.
     let (token, id) = (!dry_run).then(|| (token.reveal(), token.fingerprint().short_id())).unzip();
     let body = JoinTokenResponse { token, id, uses, expires_at_ms, dry_run };
     Ok((StatusCode::CREATED, Json(body)))
@@ -262,7 +271,7 @@ pub(super) async fn create_join_token(
 /// Returns the addresses that a joining node contacts: this node's first, then those of some
 /// reachable peers.
 fn join_addresses(admin: &AdminState, config: &ClusterConfig) -> Vec<String> {
-    /// More would only make the token longer.
+    /// A few addresses are enough, and more would only make the token longer.
     const ADDRESSES_MAX: usize = 3;
     let is_local = |id: &NodeId| id.0 == admin.api.node;
     let mut nodes: Vec<_> =
@@ -342,7 +351,8 @@ pub(super) async fn revoke_secret(
     Operator(operator_name): Operator,
     PathParam(id): PathParam,
 ) -> Result<StatusCode, ApiError> {
-    // Simulate first, so that a secret that is passed instead of its id does not reach the log.
+    // Simulate the command first. If the operator passed the secret itself instead of its id, the
+    // simulation fails and the secret never reaches the log.
     let command = Command::RevokeSecret { id };
     super::outcomes::simulate(&*latest_config(&admin).await?, &command)?;
     admin.execute(&operator_name, &command).await?;

@@ -38,7 +38,8 @@ pub(super) async fn list(
     }
     let cursor = query.after.as_deref().map_or(Some(AuditId::default()), parse_cursor);
     let cursor = cursor.ok_or_else(|| invalid_field("after", "must be the `next` of a page"))?;
-    // Expired records are deleted only as new ones arrive, so some may still be stored.
+    // Skip the records that are older than the retention period. Some may still be stored, because
+    // expired records are deleted only as new ones arrive.
     let retention = latest_config(&admin).await?.settings.audit_retention;
     let kept_since_ms = audit_log::expired_before(admin.api.clock.now().0, retention);
     let start = AuditId::first_at(query.since_ms.unwrap_or(0).max(kept_since_ms)).max(cursor);

@@ -28,12 +28,12 @@ struct ListRequest {}
 
 impl PeerRequest for ListRequest {
     const NAME: &'static str = "backup_list";
-    /// [`NodeBackups`] as the JSON of the cluster API, whose compatibility rules it follows. `None`
-    /// if the listing failed.
+    /// The [`NodeBackups`] encoded as JSON, or `None` if the listing failed. The JSON is the same
+    /// as in the cluster API, so it follows that API's compatibility rules.
     type Response = Option<String>;
 }
 
-/// Lists this node's backups for other nodes from now on.
+/// Registers the RPC handler that lists this node's backups for other nodes.
 pub(super) fn serve_lists(handlers: &RpcHandlers, admin: Arc<AdminState>) {
     handlers.register(move |_from, _request: ListRequest| {
         let admin = Arc::clone(&admin);

@@ -62,8 +62,8 @@ async fn collect_letters(
     Ok(DeadLetterList { letters, more, unresponsive_shards })
 }
 
-/// Returns the dead letters of one shard, and whether they are up to date. Without a leader, they are
-/// those of any replica that responds.
+/// Returns the dead letters of one shard, and whether the list is up to date. If the shard has no
+/// leader, the list comes from any replica that responds, and may be stale.
 async fn read_shard(
     shards: Shards,
     slots: Range<u16>,
@@ -141,8 +141,8 @@ async fn resolve_letter(
     let command = UserCommand::Push { push: letter.push, command: command(letter.number) };
     let proposed = api.propose_to_user(&user, &command).await?;
     match proposed.outcome {
-        // The letter existed before the first attempt, so that attempt succeeded and its response
-        // was lost.
+        // The proposal was retried. The letter existed before the first attempt and is gone now, so
+        // that attempt succeeded and only its response was lost.
         Outcome::Refused(Refusal::NoSuchRegistration) if proposed.retried => Ok(()),
         Outcome::Refused(Refusal::NoSuchRegistration) => Err(not_found()),
         Outcome::Refused(Refusal::OutOfOrder { .. }) => {

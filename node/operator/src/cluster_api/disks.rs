@@ -29,7 +29,7 @@ impl PeerRequest for ReleaseReserve {
     type Response = ();
 }
 
-/// Releases this node's reserve at the request of other nodes from now on.
+/// Registers the RPC handler that releases this node's disk reserve at the request of another node.
 pub fn serve_reserve_releases(handlers: &RpcHandlers, raft: Raft) {
     handlers.register(move |_from, _request: ReleaseReserve| {
         raft.release_reserve();
@@ -74,7 +74,8 @@ pub(super) async fn release_reserve(
     } else {
         tracing::warn!(%node, operator = operator_name, was_low, "operator is releasing a node's disk reserve");
         release(&admin, node).await?;
-        // The release must not depend on the record: full disks may have stopped the metadata group.
+        // The release must not depend on writing the audit record, because full disks may have
+        // stopped the metadata group.
         let what = format!("node {node}: disk reserve released");
         if let Err(problem) = admin.api.audit(&Backend { actor: operator_name }, what).await {
             tracing::warn!(%node, error = problem.detail, "cannot audit the release of a disk reserve");

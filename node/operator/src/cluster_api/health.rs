@@ -27,7 +27,7 @@ impl PeerRequest for ReportRequest {
     type Response = NodeReport;
 }
 
-/// Reports on this node to other nodes from now on.
+/// Registers the RPC handler that reports this node's health to other nodes.
 pub(super) fn serve_reports(handlers: &RpcHandlers, admin: Arc<AdminState>) {
     handlers.register(move |_from, _request: ReportRequest| {
         let admin = Arc::clone(&admin);
@@ -73,7 +73,8 @@ async fn fetch_report(admin: &AdminState, node: NodeId) -> Option<NodeReport> {
 
 fn own_report(admin: &AdminState) -> NodeReport {
     let status = node_status(&*admin.operations.node);
-    // The recorder can be read only by rendering it.
+    // The metrics recorder can only be read by rendering it as text, so the counters are parsed
+    // from that text.
     let metrics = admin.operations.recorded_metrics();
     NodeReport {
         node: status.node,
@@ -90,7 +91,8 @@ fn own_report(admin: &AdminState) -> NodeReport {
     }
 }
 
-/// Returns a counter without labels from the Prometheus text format; 0 before its first use.
+/// Returns the value of the unlabelled counter `name` from `metrics`, which is in the Prometheus
+/// text format. Returns 0 if the counter has not been used yet.
 fn parse_counter(metrics: &str, name: &str) -> u64 {
     let parse = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<u64>().ok();
     metrics.lines().find_map(parse).unwrap_or(0)

@@ -45,9 +45,11 @@ pub(super) async fn show(
     Ok(Json(NodeTrace { message: id, node, now_us, stages: stages.collect() }))
 }
 
-/// Derives the stage at which the message became durable. One fsync covers many entries and one
-/// entry many messages, so that time is not traced per message but looked up in the Raft log from
-/// the time it was applied.
+/// Derives the stage at which the message became durable.
+///
+/// That time is not traced per message, because one fsync covers many entries and one entry many
+/// messages. Instead, it is looked up in the Raft log, using the time at which the message was
+/// applied.
 fn persisted_stage(
     admin: &AdminState,
     message: CanonicalId,

@@ -5,7 +5,8 @@ use proto::{Problem, ProblemCode};
 
 use super::ApiError;
 
-/// Returns the config that a time-independent `command` would produce, without proposing it.
+/// Returns the config that `command` would produce, without proposing it. The command's effect must
+/// not depend on the time.
 ///
 /// # Errors
 /// The refusal that the metadata group would return.

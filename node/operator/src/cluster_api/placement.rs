@@ -66,9 +66,10 @@ pub(super) async fn set_state(
     Ok(Json(NodeStateChange { node: node.0, state, moves, voters_after, dry_run }))
 }
 
-/// Checks that `node` is in the state `from` that the operator wants to undo, so that the request
-/// cannot undo a change made by another operator or by the cluster. A ready node passes, since
-/// nothing is left to undo.
+/// Checks that `node` is in the state `from`, which the operator wants to undo.
+///
+/// This keeps the request from undoing a different change that another operator or the cluster has
+/// made since. A node that is ready also passes the check, because there is nothing left to undo.
 fn require_state(config: &ClusterConfig, node: NodeId, from: NodeState) -> Result<(), Problem> {
     let Some(current) = config.nodes.get(&node).map(|record| record.state) else { return Ok(()) };
     let hint = match current {
@@ -89,8 +90,8 @@ fn require_state(config: &ClusterConfig, node: NodeId, from: NodeState) -> Resul
     Err(Problem::new(ProblemCode::ClusterRefused, detail))
 }
 
-/// Simulates `command` and the resulting rebalance. Returns the smallest voter count of any shard
-/// afterwards, and the moves.
+/// Simulates `command` and the rebalance that would follow. Returns the smallest number of voters
+/// that any shard would then have, and the moves of that rebalance.
 fn preview_moves(
     config: &ClusterConfig,
     command: &Command,
@@ -176,7 +177,8 @@ pub(super) async fn apply_plan(
         return Err(outcomes::refusal_problem(&stale).into());
     }
     let mut commands = plan(&config, PlanLimits::default());
-    // The cluster removes a leaving node by itself, once its data is replicated elsewhere.
+    // Do not propose node removals here. The cluster removes a leaving node by itself, once the
+    // node's data is replicated elsewhere.
     commands.retain(|command| !matches!(command, Command::RemoveNode { .. }));
     let mut started = 0;
     for command in &commands {
@@ -252,7 +254,8 @@ pub(super) async fn explain_shard(
     Operator(_): Operator,
     PathParam(group): PathParam,
 ) -> Result<Json<ShardExplanation>, ApiError> {
-    // Use the local config: operators call this when quorum may be lost.
+    // Use the local copy of the config without a linearizable read, because operators call this
+    // endpoint when the quorum may be lost.
     let config = admin.meta.config();
     let group = parse_group(&config, &group)?;
     Ok(Json(explain_group(&admin, &config, group).await))

@@ -1,5 +1,7 @@
-//! The endpoint that repairs shards whose quorum is lost for good. It asks every node what it has,
-//! chooses the newest copy of each lost shard, and records that in the metadata group.
+//! The endpoint that repairs shards that have permanently lost their quorum.
+//!
+//! It asks every node which replicas and backups it has, chooses the newest copy of each lost
+//! shard, and records the choice in the metadata group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,17 +34,17 @@ impl PeerRequest for SurveyRequest {
     type Response = Result<Survey, String>;
 }
 
-/// What one node can contribute to a repair.
+/// One node's answer to the survey: the replicas and the backup that it can contribute to a repair.
 #[derive(Serialize, Deserialize)]
 struct Survey {
-    /// The nodes that it hears.
+    /// The nodes that this node can reach.
     reachable: BTreeSet<NodeId>,
     /// The term and index of the last entry of each replica that has all its shard's rows.
     replicas: BTreeMap<GroupId, (u64, u64)>,
     backup: Option<BackupExtent>,
 }
 
-/// Answers other nodes' surveys from now on.
+/// Registers the RPC handler that answers other nodes' survey requests.
 pub(super) fn serve_surveys(handlers: &RpcHandlers, admin: Arc<AdminState>) {
     handlers.register(move |_from, _: SurveyRequest| {
         let admin = Arc::clone(&admin);
@@ -57,7 +59,8 @@ async fn own_survey(admin: &AdminState) -> Result<Survey, String> {
     for (group, shard) in &config.shards {
         let stored = offline::stored_state(&*admin.tables, *group).map_err(|it| it.to_string())?;
         let log = logs.get(group).copied().unwrap_or_default();
-        // A replica from before a split would bring the rows of another shard along.
+        // Skip a replica from before a split, because it still contains rows that now belong to
+        // another shard.
         let is_whole = stored.slots.as_ref() == Some(&shard.slots)
             && stored.position.is_some_and(|at| at.index > 0)
             && !log.needs_snapshot(stored.position);
@@ -70,7 +73,8 @@ async fn own_survey(admin: &AdminState) -> Result<Survey, String> {
         tracing::warn!(%error, "this node's backup cannot serve for a repair");
         None
     });
-    // Positions of different history epochs are not comparable.
+    // If the backup is from another history epoch, drop its log positions, because they cannot be
+    // compared with those of the replicas.
     if let Some(backup) = backup.as_mut().filter(|it| it.history_epoch != config.history_epoch) {
         backup.positions.clear();
     }
@@ -106,7 +110,8 @@ pub(super) async fn repair_shards(
     }
     let lost_nodes = lost.iter().map(|node| node.0).collect();
     let is_dry_run = request.remove.is_empty();
-    // The command that started a repair may be repeated, to plan it anew.
+    // The operator may repeat the command that started a repair, in order to plan the repair again.
+    // Ignore the nodes that the first run already removed.
     request.remove.retain(|node| !config.is_removed(NodeId(*node)));
     let plan = RepairPlan { lost_nodes, shards, started: !is_dry_run };
     let command = Command::StartRepair { lost, shards: sources, if_epoch: config.epoch };
@@ -123,7 +128,8 @@ fn refused(detail: String) -> Problem {
     Problem::new(ProblemCode::ClusterRefused, detail)
 }
 
-/// Returns the survey of each node that responds. Fails if any of them hears one that does not.
+/// Returns the survey of each node that responds. Fails if a node does not respond although one of
+/// the responding nodes can still reach it.
 async fn survey_nodes(
     admin: &AdminState,
     config: &ClusterConfig,
@@ -154,8 +160,8 @@ async fn survey_nodes(
     Ok(surveys)
 }
 
-/// Returns the shards that cannot commit without the nodes that have no survey, and those that wait
-/// for a backup which is gone.
+/// Returns the lost shards: those that have no quorum among the nodes that answered the survey, and
+/// those whose repair waits for a backup that no longer exists.
 async fn lost_shards(
     admin: &AdminState,
     config: &ClusterConfig,
@@ -174,7 +180,8 @@ async fn lost_shards(
                 .all(|it| it.backup.is_none());
         if lacks_backup || !has_quorum(&shard.replicas) || !has_quorum(config.target_voters(group))
         {
-            // During a move, only the shard itself knows which of the two sets it needs.
+            // During a move, only the shard itself knows whether it needs a quorum of the old or of
+            // the new voters. A read barrier shows whether it still has the quorum that it needs.
             let barrier = admin.api.router.read_barrier(shard.slots.start);
             checks.push(async move { barrier.await.is_err().then_some(group) });
         }
@@ -182,17 +189,21 @@ async fn lost_shards(
     join_all(checks).await.into_iter().flatten().collect()
 }
 
-/// Orders the copies of a shard.
+/// A sort key that orders the copies of a shard from oldest to newest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Recency {
-    /// The term and index. A backup from before the shard was split off, or from another history
-    /// epoch, has none, and so is older than any replica.
+    /// The term and index of the copy's last entry.
+    ///
+    /// `None` for a backup that was taken before the shard was split off, or in another history
+    /// epoch. Such a backup therefore sorts as older than any replica.
     last_entry: Option<(u64, u64)>,
-    /// The maximum for a replica, which therefore wins a tie.
+    /// When the backup was taken. For a replica this is the maximum value, so a replica wins a tie
+    /// with a backup.
     taken_at_ms: u64,
 }
 
-/// Returns the newest copy of a shard by Raft's rule.
+/// Returns the newest copy of a shard, comparing logs as Raft does: by last term, then by last
+/// index.
 fn choose_source(
     group: GroupId,
     surveys: &BTreeMap<NodeId, Survey>,
@@ -223,7 +234,8 @@ fn describe(group: GroupId, node: NodeId, source: RepairSource, survey: &Survey)
     RepairedShard { group: group.0, node: node.0, source, backup_at }
 }
 
-/// Checks that the operator has named exactly the nodes and shards that the plan gives up.
+/// Checks that the operator's request names exactly the nodes and shards that the plan would
+/// permanently give up.
 fn check_consent(request: &RepairRequest, plan: &RepairPlan) -> Result<(), Problem> {
     if plan.shards.is_empty() {
         let detail = "no shard has lost its quorum; remove a dead node with `synod node replace` \

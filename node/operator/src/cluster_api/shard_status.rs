@@ -1,5 +1,7 @@
-//! Describes and diagnoses a Raft group for the cluster API. A node asks the group's replicas for
-//! what its own replica, if it has one, does not know.
+//! Describes and diagnoses a Raft group for the cluster API.
+//!
+//! If this node has no replica of the group, or its replica lacks some information, it asks the
+//! group's other replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +37,8 @@ pub(super) async fn collect_reports(
     reports
 }
 
-/// Describes `group` as `this_node` sees it if it serves the group, and otherwise as the best
-/// informed replica among `reports` does.
+/// Describes `group`. Uses the view of `this_node` if it serves the group, and otherwise that of
+/// the best-informed replica in `reports`.
 pub(super) fn shard_info(
     this_node: NodeId,
     config: &ClusterConfig,
@@ -92,7 +94,7 @@ impl PeerRequest for DiagnosisRequest {
     type Response = Option<Diagnosis>;
 }
 
-/// Diagnoses this node's groups for other nodes from now on.
+/// Registers the RPC handler that diagnoses this node's groups for other nodes.
 pub(super) fn serve_diagnoses(handlers: &RpcHandlers, admin: Arc<AdminState>) {
     handlers.register(move |_from, DiagnosisRequest { group }: DiagnosisRequest| {
         let admin = Arc::clone(&admin);
@@ -103,8 +105,11 @@ pub(super) fn serve_diagnoses(handlers: &RpcHandlers, admin: Arc<AdminState>) {
     });
 }
 
-/// Diagnoses `group` on this node if it is a replica, and otherwise on the first replica that
-/// answers. If none does, this node reports which of them it cannot reach.
+/// Diagnoses `group`. If this node has no replica of the group, it returns the diagnosis of the
+/// first replica that answers.
+///
+/// If no replica answers, this node makes its own diagnosis, which reports the replicas that it
+/// cannot reach.
 pub(super) async fn explain_group(
     admin: &AdminState,
     config: &ClusterConfig,

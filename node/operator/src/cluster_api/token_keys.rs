@@ -55,8 +55,11 @@ pub(super) async fn rotate(
     Ok((StatusCode::CREATED, Json(body)))
 }
 
-/// Returns the commands that add `new`. With `retire_old`, all old keys but the last are retired
-/// first, to free capacity, and the last one once the new key exists.
+/// Returns the commands that add the key `new`.
+///
+/// With `retire_old`, the commands also retire all old keys, in two steps. All but the last old key
+/// are retired first, to make space for the new key. The last old key is retired after the new key
+/// has been added.
 fn rotation_commands(keys: &[TokenKey], new: TokenKey, retire_old: bool) -> Vec<Command> {
     let old = keys.iter().filter(|key| retire_old && !key.retired);
     let mut old: Vec<u64> = old.map(|key| key.id).collect();

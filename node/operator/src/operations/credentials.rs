@@ -1,5 +1,7 @@
-//! Authentication on the operations port (decision 0049), and the two routes for a caller who can
-//! read the node's key but need not be an operator: opening a claim, and draining before a stop.
+//! Authenticates requests on the operations port (decision 0049).
+//!
+//! This module also has two routes for a caller who can read the node's key file but need not be an
+//! operator. One opens an operator claim, and the other drains the node before it is stopped.
 
 use std::sync::Arc;
 

@@ -80,8 +80,8 @@ fn describe_all() {
     }
 }
 
-/// Exports as 0 the counters that alerts watch with `increase()`. Prometheus sees no increase in a
-/// counter that first appears with a non-zero value.
+/// Initializes to 0 the counters that alerts watch with `increase()`. If such a counter first
+/// appeared with a non-zero value, Prometheus would see no increase.
 fn init_alert_counters() {
     metrics::counter!("synod_scrub_corruptions_total").increment(0);
     metrics::counter!("synod_tables_damaged_files_total").increment(0);

@@ -4,7 +4,8 @@ use super::sampled::{Sample, sample};
 
 /// Returns the process metrics that are available on this system.
 pub(super) fn samples() -> Vec<Sample> {
-    // `metrics_process::Collector` would truncate the CPU time to whole seconds.
+    // Call `collect` directly, because `metrics_process::Collector` would truncate the CPU time to
+    // whole seconds.
     let process = metrics_process::collector::collect();
     let float = |value: Option<u64>| value.map(|value| value as f64);
     let values = [

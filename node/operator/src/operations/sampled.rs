@@ -81,7 +81,8 @@ fn group_samples(node: &dyn AdminBackend) -> Vec<Sample> {
         labelled("synod_groups", vec![("role", label.to_owned())], count as f64)
     };
     let mut samples: Vec<Sample> = roles.into_iter().map(role_sample).collect();
-    // A replica that a move adds or removes may not know the leader, so its shard counts as remote.
+    // A local replica that a move is adding or removing may not know the leader. Its shard
+    // therefore counts as remote, and the leader is taken from the remote status.
     let remote = node.remote_shards();
     let is_served = |shard: &&ShardStatus| remote.iter().all(|other| other.group != shard.group);
     let leaders = shards.iter().filter(is_served).map(ShardStatus::effective_leader);
@@ -91,8 +92,9 @@ fn group_samples(node: &dyn AdminBackend) -> Vec<Sample> {
     samples.push(sample("synod_groups_without_leader", leaderless as f64));
     samples.push(sample("synod_apply_lag_entries", lag.unwrap_or(0) as f64));
     samples.push(sample("synod_groups_diverged", node.divergences().len() as f64));
-    // Until the cluster config is known, report the running count so that no alert fires.
-    // `synod_ready` covers that state.
+    // Until the cluster config is known, the expected number of groups is unknown. Report the
+    // number of running groups instead, so that no alert fires. The `synod_ready` metric already
+    // shows that the node is in this state.
     let expected = node.expected_groups().map_or(shards.len(), |groups| groups.len());
     samples.push(sample("synod_groups_expected", expected as f64));
     samples

@@ -158,7 +158,8 @@ async fn leaderless_shard_fails_only_the_check_of_all_shards() {
         term: 0,
         size_bytes: None,
     };
-    // A node that has caught up before, and one that starts while the shard has no quorum.
+    // Two cases: a node that has caught up before, and a node that starts while the shard has no
+    // quorum.
     for (has_caught_up, quorum) in [(true, true), (false, false)] {
         let learner = shard(2, None, 0);
         let node = Arc::new(FakeNode {

@@ -1,9 +1,11 @@
-//! The source of a node's timestamps, protected against steps of its own system clock.
+//! The source of a node's timestamps, protected against steps (sudden jumps) of its own system
+//! clock.
 //!
-//! A timestamp in the log cannot be taken back, and later ones in its conversation are never
-//! lower. So every reading of the system clock is checked against the *steady time*: the last
-//! accepted reading plus the monotonic time since. If they differ, the system clock has stepped,
-//! and the steady time is used until a majority of the nodes confirms the step (decision 0057).
+//! A timestamp in the log cannot be taken back, and later timestamps in the same conversation are
+//! never lower, so one wrong timestamp in the future has lasting effects. Every reading of the
+//! system clock is therefore checked against the *steady time*: the last accepted reading plus the
+//! monotonic time since. If they differ, the system clock has stepped, and the steady time is used
+//! until a majority of the nodes confirms the step (decision 0057).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,13 +17,15 @@ use tokio::time::{Instant, sleep};
 use super::{Clock, SystemClock};
 use crate::timing::HEALTH_REPORT_INTERVAL;
 
-/// A larger difference from the steady time is a step. NTP slews far less between comparisons.
+/// If the system clock differs from the steady time by more than this, it has stepped. NTP slewing
+/// changes the clock by far less between two comparisons.
 const STEP_US: u64 = 1_000_000;
 /// Clocks of two nodes agree if they are closer than this.
 const AGREEMENT_US: u64 = 5_000_000;
 /// The average age of a peer's report: half of [`HEALTH_REPORT_INTERVAL`].
 const REPORT_AGE_US: u64 = HEALTH_REPORT_INTERVAL.as_micros() as u64 / 2;
-/// A cluster of one node has no second clock, and accepts a step that lasts this long.
+/// How long a step of the system clock must last before a single-node cluster accepts it. Such a
+/// cluster has no other node's clock that could confirm the step.
 const SINGLE_NODE_HOLD: Duration = Duration::from_secs(30);
 /// The pause between comparisons while no peer is reachable. It is short so that a node that
 /// started with a wrong clock is corrected before it can win an election.
@@ -37,7 +41,7 @@ struct ClockState {
     origin: Instant,
     /// The steady time at `origin`, in microseconds since 1970.
     origin_us: AtomicU64,
-    /// Whether the last comparison had a peer's clock.
+    /// Whether the last comparison included at least one peer's clock.
     has_peers: AtomicBool,
 }
 
@@ -71,7 +75,8 @@ impl AgreedClock {
         loop {
             let before = Instant::now();
             sleep(interval).await;
-            // After a pause of this process, the reports are as old as the pause.
+            // If this process was paused, the peers' reports are out of date by the length of the
+            // pause, so skip this comparison.
             if before.elapsed() >= interval + HEALTH_REPORT_INTERVAL {
                 continue;
             }
@@ -87,8 +92,9 @@ impl AgreedClock {
                 Some(_) => majority_time(system, steady, &peers),
             };
             is_confirmed |= majority.is_some();
-            // It is unknown which of two clocks is right, but only a timestamp in the future does
-            // lasting harm.
+            // If the clocks disagree and no majority has ever confirmed a time, this node cannot
+            // know which clock is right. Prefer the earliest time, because only a timestamp in the
+            // future does lasting harm.
             let earliest =
                 peers.iter().copied().filter(|peer| !clocks_agree(*peer, own)).fold(own, u64::min);
             let agreed = majority.unwrap_or(if is_confirmed { own } else { earliest });
@@ -110,7 +116,8 @@ impl AgreedClock {
     }
 }
 
-/// A peer's present time in microseconds, from its last report in milliseconds.
+/// Estimates a peer's current time in microseconds from the time in its last report, which is in
+/// milliseconds.
 fn estimate_us(report_ms: u64) -> u64 {
     report_ms.saturating_mul(1000).saturating_add(REPORT_AGE_US)
 }
@@ -119,8 +126,8 @@ fn clocks_agree(a_us: u64, b_us: u64) -> bool {
     a_us.abs_diff(b_us) < AGREEMENT_US
 }
 
-/// The time that a majority of this node and its reachable `peers` has, if any. All in
-/// microseconds.
+/// Returns the time on which a majority of this node and its reachable `peers` agree, if there is
+/// one. All times are in microseconds.
 fn majority_time(system: u64, steady: u64, peers: &[u64]) -> Option<u64> {
     let is_majority = |count: usize| count * 2 > peers.len() + 1;
     let has_stepped = system.abs_diff(steady) > STEP_US;
@@ -138,8 +145,11 @@ fn majority_time(system: u64, steady: u64, peers: &[u64]) -> Option<u64> {
     shared.map(|time| if clocks_agree(time, own) { own } else { time })
 }
 
-/// Returns once [`Clock::certificate_time`] differs by `AGREEMENT_US` or more from `seen` plus
-/// the monotonic time since `at`, when `seen` was read.
+/// Waits until the clock steps. `seen` is a reading of [`Clock::certificate_time`] that was taken
+/// at `at`.
+///
+/// Returns once the clock differs by `AGREEMENT_US` or more from `seen` plus the monotonic time
+/// since `at`.
 pub async fn wait_for_clock_step(clock: &dyn Clock, seen: Timestamp, at: Instant) {
     loop {
         sleep(Duration::from_secs(1)).await;
@@ -215,7 +225,8 @@ mod tests {
     }
 
     impl TestCluster {
-        /// `reachable`: how many peers report; `None` for a cluster of one node.
+        /// Starts a node whose clock is off by `error_ms`. `reachable` is the number of peers that
+        /// report their time, or `None` for a single-node cluster.
         fn start(error_ms: i64, reachable: Option<usize>) -> Self {
             let machine = |error: i64| Arc::new(SkewedClock(Instant::now(), error.into()));
             let own = machine(error_ms);
@@ -230,7 +241,7 @@ mod tests {
             Self { own, peers, clock }
         }
 
-        /// The error of the agreed clock after waiting, in milliseconds.
+        /// Waits for `seconds`, and then returns how far the agreed clock is off, in milliseconds.
         async fn error_after(&self, seconds: u64) -> i64 {
             sleep(Duration::from_secs(seconds)).await;
             self.clock.now().0.cast_signed() - self.own.true_ms().cast_signed()

@@ -31,21 +31,24 @@ pub struct IssuerConfig {
     /// The exact value of the `iss` claim in this issuer's tokens. Without `keys` and `keys_url`, it
     /// must be a URL, from which the keys are found by OpenID Connect discovery. See `allow_plain`.
     pub issuer: String,
-    /// The values that `issuer` had before the provider's URL changed, oldest first. The accounts
-    /// that they created belong to this issuer. Their tokens are not accepted.
+    /// The values that `issuer` had before the provider's URL changed, oldest first.
+    ///
+    /// Accounts that were created under those values belong to this issuer. Tokens that still carry
+    /// those values are not accepted.
     #[serde(default)]
     pub previous_issuers: Vec<String>,
-    /// One value or a list, such as the client ids of a web app and a phone app. A token must name
-    /// one of them. Required, so that tokens meant for other services are rejected.
+    /// The accepted audiences: one value or a list, such as the client ids of a web app and a phone
+    /// app. A token must name one of them. Required, so that tokens meant for other services are
+    /// rejected.
     #[serde(deserialize_with = "one_or_many")]
     #[schemars(extend("type" = ["array", "string"]))]
     pub audience: Vec<String>,
-    /// The claim in which a token names its audience; `aud` by default. Some providers name their
-    /// client only in `azp` or `client_id`.
+    /// The claim in which a token names its audience; `aud` by default. Some providers put the
+    /// client id only in `azp` or `client_id`.
     #[serde(default = "default_audience_claim")]
     pub audience_claim: String,
-    /// The claim that holds the user id; `sub` by default. Users must not be able to choose or change
-    /// its value, or one could take another's account.
+    /// The claim that holds the user id; `sub` by default. Users must not be able to choose or
+    /// change its value. Otherwise a user could take over someone else's account.
     #[serde(default = "default_user_claim")]
     pub user_claim: String,
     /// File with the issuer's public keys (RSA, P-256, P-384 or Ed25519), as a JWK set (RFC 7517) or PEM.
@@ -54,15 +57,15 @@ pub struct IssuerConfig {
     /// The URL of the issuer's JWK set. Fetched every five minutes, and when a token names
     /// an unknown key. Set at most one of `keys` and `keys_url`.
     pub keys_url: Option<String>,
-    /// The algorithm of RSA keys that name none: those in PEM, and JWKs without `alg`. If it is not
-    /// set, they verify RS256, RS384 and RS512.
+    /// The algorithm for RSA keys that do not specify one: keys in PEM format, and JWKs without
+    /// `alg`. If unset, such keys verify RS256, RS384 and RS512.
     pub rsa_algorithm: Option<RsaAlgorithm>,
     /// Allows `http` in `issuer`, `keys_url` and the provider's metadata. Only for a provider on a
     /// private network: whoever can alter the keys in transit can sign in as any user.
     #[serde(default)]
     pub allow_plain: bool,
-    /// Marks the application's own issuer, which shares its accounts with API keys. At most one
-    /// issuer may be marked; an only issuer need not be.
+    /// Whether this is the application's own issuer. API keys act on the accounts of that issuer.
+    /// At most one issuer may set this. If there is only one issuer, it need not be set.
     #[serde(default)]
     pub application: bool,
 }

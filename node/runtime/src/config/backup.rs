@@ -32,8 +32,8 @@ pub struct BackupConfig {
     /// archive allows a restore to any point in time since the second newest backup. If this or
     /// `every_seconds` is 0, nothing is archived and only whole backups can be restored.
     pub log_every_seconds: u64,
-    /// Number of backups to retain in the backup directory (at least 1). Beyond that, backups taken
-    /// in quick succession are deleted first, then the oldest.
+    /// Number of backups to retain in the backup directory (at least 1). If there are more, backups
+    /// that were taken in quick succession are deleted first, and then the oldest ones.
     pub keep: usize,
     /// Maximum rate at which a backup reads data, in bytes per second. The default is 32 MiB/s.
     pub bytes_per_second: u64,

@@ -1,13 +1,15 @@
 //! Sets configuration keys from environment variables, which take precedence over the file.
 //!
-//! `SYNOD__LISTEN__TRUSTED_PROXIES` sets `listen.trusted_proxies`. The value of a string is taken as it
-//! is, and any other is written as in TOML. An empty variable sets nothing.
+//! For example, `SYNOD__LISTEN__TRUSTED_PROXIES` sets `listen.trusted_proxies`. For a key of type
+//! string, the variable's value is used as it is. Values of other types are written in TOML syntax.
+//! An empty variable sets nothing.
 
 use std::collections::BTreeMap;
 
 use super::reference::keys;
 
-/// Starts the name of each such variable. The CLI's own variables have one underscore.
+/// The prefix of the variables that set configuration keys. The CLI's own variables have a single
+/// underscore after `SYNOD`.
 const PREFIX: &str = "SYNOD__";
 
 /// The keys that the environment sets, by their dotted paths.
@@ -38,7 +40,8 @@ impl Overrides {
         let variables: Vec<_> =
             variables.filter(|(name, text)| name.starts_with(PREFIX) && !text.is_empty()).collect();
         let mut known = if variables.is_empty() { Vec::new() } else { keys() };
-        // A list of tables is set as a whole.
+        // A variable can set a list of tables only as a whole, so drop the keys that refer to
+        // fields of the list's elements.
         known.retain(|key| !key.path.contains("[]"));
         let mut values = BTreeMap::new();
         for (name, text) in variables {
@@ -79,7 +82,8 @@ impl Overrides {
         Vec::from_iter(self.0.keys().map(|path| variable_name(path))).join(", ")
     }
 
-    /// Adds the variable's name to an `error` that begins with a key that the environment sets.
+    /// If the message `error` begins with a key that is set by an environment variable, adds the
+    /// name of that variable to the message.
     pub(super) fn attribute(&self, error: String) -> String {
         match error.split_once(':').filter(|(path, _)| self.sets(path)) {
             Some((path, _)) => format!("with {}: {error}", variable_name(path)),
@@ -87,7 +91,7 @@ impl Overrides {
         }
     }
 
-    /// Sets the keys in the parsed `file`.
+    /// Writes the overridden values into the parsed config `file`.
     pub(super) fn apply(&self, file: &mut toml::Table) {
         for (path, value) in &self.0 {
             set(file, path, value.clone());
@@ -99,7 +103,8 @@ fn variable_name(path: &str) -> String {
     format!("{PREFIX}{}", path.to_uppercase().replace('.', "__"))
 }
 
-/// Does nothing if the file has another value in place of a table, which is reported as its error.
+/// Sets the key at the dotted `path`. Does nothing if a part of the path that must be a table has a
+/// value of another type in the file. That is reported later as an error in the file.
 fn set(table: &mut toml::Table, path: &str, value: toml::Value) {
     let Some((name, rest)) = path.split_once('.') else {
         table.insert(path.to_owned(), value);

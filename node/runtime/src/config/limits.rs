@@ -44,19 +44,21 @@ pub struct RequestRateLimits {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsConfig {
-    /// Milliseconds of CPU time per user, for all requests and frames, and per IP address for
-    /// requests without a valid credential. A caller above it is slowed down. The burst can be spent
-    /// at twice the sustained rate.
+    /// Milliseconds of CPU time that each user's requests and frames may use. Requests without a
+    /// valid credential are counted per IP address instead.
+    ///
+    /// A caller who exceeds the limit is slowed down. The burst can be spent at twice the sustained
+    /// rate.
     pub cpu_ms: RateLimit,
-    /// Bytes proposed to the Raft log, counted like `cpu_ms`. A command that the shard refuses
-    /// counts 16 times, because no storage quota covers it.
+    /// Bytes proposed to the Raft log, per user or IP address as for `cpu_ms`. A command that the
+    /// shard refuses counts 16 times its size, because no storage quota limits such commands.
     pub log_bytes: RateLimit,
     /// Typing indicators per user. Further ones are dropped.
     pub typing: RateLimit,
     /// Messages sent per user, across all of the user's connections to this node.
     pub sends: RateLimit,
-    /// Requests per IP address that check a password, such as logins, but not registrations. Wrong
-    /// passwords are limited to a tenth of this.
+    /// Requests per IP address that check a password, such as logins. Registrations do not count.
+    /// Attempts with a wrong password are limited to a tenth of this rate.
     pub sign_in: RateLimit,
     /// Account registrations per IP address.
     pub register: RateLimit,
@@ -72,8 +74,10 @@ pub struct LimitsConfig {
     /// Rejected HTTP requests without valid credentials, per IP address. Beyond this, each rejection
     /// is delayed by a second. The address's other requests are not affected.
     pub rejected: RateLimit,
-    /// The node counts as overloaded while every message takes this many milliseconds longer than
-    /// its fastest one (at least 1). It then refuses messages of the senders with the most in flight.
+    /// The queueing delay, in milliseconds, at which the node counts as overloaded (at least 1).
+    ///
+    /// The node is overloaded while every message takes this much longer than the fastest message
+    /// did. It then refuses messages from the senders that have the most messages in flight.
     pub queue_delay_ms: u32,
 }
 
@@ -82,7 +86,7 @@ impl Default for LimitsConfig {
         Self {
             // A quarter of a core.
             cpu_ms: RateLimit::new(250, 1_000),
-            // The rate of `sends`, at 400 bytes each.
+            // Enough for the rate of `sends`, at 400 bytes per message.
             log_bytes: RateLimit::new(4 << 20, 8 << 20),
             typing: RateLimit::new(10, 50),
             // Far more than a human sends, and close to the throughput of one shard.
@@ -104,10 +108,11 @@ impl Default for LimitsConfig {
                 user: RateLimit::new(200, 1_000),
                 device: RateLimit::new(100, 500),
             },
-            // More than one node serves.
+            // This is more than a single node can serve.
             api_key: RateLimit::new(50_000, 100_000),
             rejected: RateLimit::new(200, 5_000),
-            // Well below the second after which clients try another node.
+            // Well below one second, because clients that have waited for a second try another
+            // node.
             queue_delay_ms: 250,
         }
     }

@@ -21,7 +21,7 @@ pub struct PushConfig {
     /// Maximum delay between retries, in milliseconds. The default is two hours.
     pub retry_max_ms: u64,
     /// Number of attempts after which a notification is given up and becomes a dead letter. With
-    /// the default delays, the default lasts about half a day.
+    /// the default retry delays, the default number of attempts takes about half a day.
     pub attempts_max: u32,
     /// Age at which a notification becomes a dead letter regardless of the number of attempts, in
     /// milliseconds. The default is one day.

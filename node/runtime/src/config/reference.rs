@@ -88,7 +88,8 @@ fn collect_keys(
         let description = property["description"].as_str().unwrap_or_default().replace('\n', " ");
         let help = format!("{context} {description}").trim().to_owned();
         if resolved["properties"].is_object() {
-            // All limits share one type, so only the enclosing fields say what a key limits.
+            // All rate limits share one type and therefore one help text. Prefix it with the
+            // enclosing field's help, which says what is being limited.
             let context = if prefix.starts_with("limits") { help.as_str() } else { "" };
             collect_keys(root, resolved, default, &path, context, keys);
             continue;

@@ -4,8 +4,9 @@
 pub(super) fn format_error(error: &toml::de::Error) -> String {
     let message = error.to_string().trim_end().to_owned();
     let Some((unknown, known)) = parse_unknown_field(error.message()) else { return message };
-    // The difference in length is a lower bound on the edit distance, so a huge key is never
-    // compared.
+    // Compute the edit distance only for known keys of a similar length. The difference in length
+    // is a lower bound on that distance, so this loses no match, and it avoids comparing a huge
+    // unknown key.
     let distance_max = |known: &str| unknown.len().max(known.len()) / 2;
     let candidates =
         known.filter(|known| unknown.len().abs_diff(known.len()) <= distance_max(known));

@@ -1,4 +1,4 @@
-//! What each payer has used of the node's CPU time and of the Raft log.
+//! Tracks how much of the node's CPU time and how many bytes of the Raft log each payer has used.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,16 +13,23 @@ use super::Payer;
 use crate::config::{LimitsConfig, RateLimit};
 use crate::stats;
 
-/// Most payers tracked. The least recently used one is forgotten, which can only favour it.
+/// Maximum number of payers tracked. Beyond it, the least recently used payer is forgotten, which
+/// at worst gives that payer a fresh budget.
 const PAYERS_MAX: usize = 65_536;
-/// A payer spends its burst of CPU time at no more than this many times its sustained rate, like the
-/// peak rate of RFC 2698. Spent in one piece, the burst would stall everyone else.
+/// Limits how fast a payer can spend its burst of CPU time, as a multiple of its sustained rate,
+/// like the peak rate of RFC 2698.
+///
+/// If a payer could spend its whole burst at once, it would stall all other payers.
 const PEAK_RATE_FACTOR: u32 = 2;
-/// The CPU time that may be used in one piece, in milliseconds.
+/// The CPU time that a payer may use at once before the peak rate applies, in milliseconds.
 const PEAK_BURST_MS: u32 = 10;
-/// The waiting tasks of one payer wake this far apart, so that waking them is no burst itself.
+/// The interval between the wakeups of one payer's waiting tasks. If they all woke at once, they
+/// would cause a new burst.
 const WAKE_INTERVAL: Duration = Duration::from_micros(250);
-/// No task sleeps for longer than this after the debt is paid, however many have queued or given up.
+/// The longest that a task keeps sleeping after its payer's debt is paid off.
+///
+/// Each task that is queued wakes later than the one before it, even if that one has stopped
+/// waiting. This limit applies however many tasks were queued.
 const WAKE_QUEUE_MAX: Duration = Duration::from_secs(1);
 
 /// The CPU time charged, in nanoseconds, to users, backends and clients without a credential.
@@ -34,13 +41,13 @@ pub fn cpu_charged() -> impl Iterator<Item = (&'static str, Duration)> {
     ["user", "backend", "anonymous"].into_iter().zip(times)
 }
 
-/// These are charged after the fact, and can therefore be in debt.
+/// A payer's token buckets. They are charged after the work is done, and can therefore be in debt.
 #[derive(Debug)]
 struct Buckets {
     cpu: TokenBucket,
     peak_cpu: TokenBucket,
     log: TokenBucket,
-    /// When the task that began to wait last will wake.
+    /// The wakeup time of the task that was queued most recently.
     last_wake_at: Instant,
 }
 
@@ -65,7 +72,8 @@ impl Budget {
         let cpu_metric = match payer {
             Payer::User(_) | Payer::AssetLinks(_) | Payer::Jobs(_) => Some(user),
             Payer::Address(_) | Payer::NewConnections(_) => Some(anonymous),
-            // These act for the whole application, so the node's capacity is theirs to spend.
+            // API keys and operators act for the whole application, so they may use all of the
+            // node's capacity.
             Payer::ApiKey(_) | Payer::Operator(_) => {
                 return Self { cpu_metric: Some(backend), ..Self::unlimited() };
             }
@@ -77,7 +85,7 @@ impl Budget {
         Self { buckets, cpu_used: Mutex::default(), cpu_metric }
     }
 
-    /// Creates a budget that only counts.
+    /// Creates a budget that counts usage but never limits it.
     pub(super) fn unlimited() -> Self {
         Self { buckets: None, cpu_used: Mutex::default(), cpu_metric: None }
     }
@@ -87,7 +95,7 @@ impl Budget {
         *self.cpu_used.lock()
     }
 
-    /// Charges `time` to `limits.cpu_ms`, which may leave a debt.
+    /// Charges `time` against `limits.cpu_ms`. This may put the payer in debt.
     pub fn charge_cpu(&self, time: Duration) {
         *self.cpu_used.lock() += time;
         if let Some(total) = self.cpu_metric {
@@ -102,21 +110,23 @@ impl Budget {
         }
     }
 
-    /// Charges `bytes` to `limits.log_bytes`, which may leave a debt.
+    /// Charges `bytes` against `limits.log_bytes`. This may put the payer in debt.
     pub fn charge_log(&self, bytes: usize) {
         if let Some(buckets) = &self.buckets {
             buckets.lock().log.charge(Instant::now(), bytes as f64);
         }
     }
 
-    /// Returns when the payer is within `limits.cpu_ms` again, or `None` if it is now.
+    /// Returns the time at which the payer will be within `limits.cpu_ms` again, or `None` if it is
+    /// within the limit now.
     pub fn cpu_available_at(&self) -> Option<Instant> {
         let buckets = self.buckets.as_ref()?.lock();
         let now = Instant::now();
         buckets.cpu.debt_paid_at(now).max(buckets.peak_cpu.debt_paid_at(now))
     }
 
-    /// Returns when the payer is within `limits.log_bytes` again, or `None` if it is now.
+    /// Returns the time at which the payer will be within `limits.log_bytes` again, or `None` if it
+    /// is within the limit now.
     pub fn log_available_at(&self) -> Option<Instant> {
         self.buckets.as_ref()?.lock().log.debt_paid_at(Instant::now())
     }
@@ -141,9 +151,12 @@ impl Budget {
         }
     }
 
-    /// If the payer is above `limits.cpu_ms`, queues a task behind its other waiting tasks and returns
-    /// when to ask again. The queue is made of timers, not of a lock, because a connection that is
-    /// blocked in a write does not poll its other futures.
+    /// If the payer is above `limits.cpu_ms`, queues a task behind the payer's other waiting tasks
+    /// and returns the time at which the task should check again.
+    ///
+    /// The queue is not a lock: each task just gets a slightly later wakeup time than the one
+    /// before. A connection that is blocked in a write does not poll its other futures. If one of
+    /// those futures were next in line for a lock, it would hold up all tasks behind it.
     pub(super) fn queue_for_cpu(&self) -> Option<Instant> {
         let available_at = self.cpu_available_at()?;
         stats::CPU_THROTTLED.increment(1);
@@ -186,7 +199,7 @@ impl Budgets {
         self.0.lock().limits
     }
 
-    /// Applies new limits, also to open connections. Debts remain.
+    /// Applies new limits, including to the budgets of open connections. Existing debts are kept.
     pub fn set_limits(&self, limits: &LimitsConfig) {
         let mut table = self.0.lock();
         table.limits = *limits;

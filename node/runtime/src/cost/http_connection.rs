@@ -1,5 +1,7 @@
-//! Charges what an HTTP connection costs apart from its handlers, and stops reading from it while
-//! its payer is in debt. That also slows floods of requests that are refused at once.
+//! Charges for the work that an HTTP connection causes outside its request handlers, and stops
+//! reading from the connection while its payer is in debt.
+//!
+//! This also slows down floods of requests that are refused immediately.
 
 use std::any::Any;
 use std::net::IpAddr;
@@ -13,18 +15,22 @@ use transport::client_listener::{ConnectionMeter, ConnectionMeters, address_buck
 
 use super::{Budget, Budgets, CpuStopwatch, Payer};
 
-/// A connection counts as new until it has used this much CPU time, so that it can present a
-/// credential during a flood from its address.
+/// The grace allowance: a connection counts as new until it has used this much CPU time.
+///
+/// New connections have a separate budget, so a client can present its credential even while other
+/// connections from its address flood the node.
 const GRACE_CPU_MICROS: u64 = 2_000;
-/// Reading this many bytes also uses the grace up, because they are buffered before they cost time.
+/// The number of bytes read that uses up the whole grace allowance. Bytes count as well as CPU
+/// time, because they are buffered before they cost any CPU time.
 const GRACE_BYTES: usize = 16 << 10;
-/// The grace returns at this rate, which covers keep-alive pings.
+/// The grace allowance refills at this rate, which is enough for keep-alive pings.
 const GRACE_MICROS_PER_SECOND: u64 = 50;
-/// How long an account pays for a connection after its last lease. Without an end, the holder of a
-/// revoked token could spend the account's share for ever.
+/// How long an account keeps paying for a connection after its last lease is dropped. Without this
+/// limit, the holder of a revoked token could spend the account's budget forever.
 const LEASE_LINGER_TIME: Duration = Duration::from_secs(30);
 
-/// Held by each authenticated request or session on a connection.
+/// Keeps a connection's costs charged to an account. Each authenticated request or session on the
+/// connection holds one.
 #[derive(Debug, Clone, Default)]
 pub struct ConnectionLease(Arc<()>);
 
@@ -35,12 +41,14 @@ struct HttpConnectionMeter(Mutex<MeterState>);
 struct MeterState {
     address: Arc<Budget>,
     new_connections: Arc<Budget>,
-    /// The last read was within the grace, so `new_connections` pays for the work that follows.
+    /// Whether the last read was within the grace allowance. If so, `new_connections` pays for the
+    /// work that follows.
     is_new: bool,
-    /// The budget of the account that last authenticated, and when a lease was last held.
+    /// The budget of the account that last authenticated on this connection, and the last time at
+    /// which a lease was held.
     account: Option<(Arc<Budget>, Instant)>,
     lease: ConnectionLease,
-    /// In microseconds of CPU time.
+    /// What is left of the grace allowance, in microseconds of CPU time.
     grace: TokenBucket,
 }
 
@@ -54,7 +62,8 @@ impl MeterState {
     }
 }
 
-/// Makes the current task's payer pay for the connection of `meter`, while the lease is held.
+/// Charges the connection that `meter` measures to the current task's payer, for as long as the
+/// returned lease is held.
 pub fn pay_for_connection(meter: &dyn ConnectionMeter) -> Option<ConnectionLease> {
     let HttpConnectionMeter(state) = (meter as &dyn Any).downcast_ref()?;
     let mut state = state.lock();

@@ -1,8 +1,9 @@
 //! The file that lists the other nodes of the cluster.
 //!
-//! The cluster config has the same list, but it is in the tables. A node that has lost those needs
-//! its peers to get them back, and accepts no connection from a node that it does not know. The first
-//! node of a cluster has no other way to know them, because they joined after it.
+//! The cluster config has the same list, but the config is stored in the tables. A node that has
+//! lost its tables needs its peers to rebuild them, and it accepts no connection from a node that
+//! it does not know. Without this file, the first node of a cluster would not know any peers,
+//! because they all joined after it.
 //!
 //! The file also has the IP addresses behind the peers' host names, so that a node can start while
 //! DNS is down.
@@ -21,7 +22,8 @@ const PEERS_FILE: &str = "peers";
 pub struct SavedPeer {
     /// The `host:port` of its peer port.
     pub address: String,
-    /// Where this node last reached it, if `address` has a host name.
+    /// The IP address and port at which this node last reached that peer, if `address` has a host
+    /// name.
     pub last_reached: Option<SocketAddr>,
 }
 
@@ -29,7 +31,8 @@ fn parse_line(line: &str) -> Option<(u64, SavedPeer)> {
     let mut fields = line.split_whitespace();
     let node = fields.next()?.parse().ok()?;
     let address = fields.next()?.to_owned();
-    // This is only a hint, so the rest of the list is usable without it.
+    // The last reached address is only a hint. If it is missing or malformed, the rest of the list
+    // is still usable.
     let last_reached = fields.next().and_then(|field| field.parse().ok());
     Some((node, SavedPeer { address, last_reached }))
 }
@@ -49,7 +52,8 @@ pub fn load_peers(data: &Path) -> Option<BTreeMap<u64, SavedPeer>> {
     peers
 }
 
-/// Atomically and durably replaces the list, unless it is current. Blocks on the disk.
+/// Atomically and durably replaces the list, unless the file already has these peers. Blocks on the
+/// disk.
 ///
 /// # Errors
 /// If the file cannot be written.

@@ -1,4 +1,4 @@
-//! Tells the tables what Synod's rows mean.
+//! Describes the layout of Synod's rows to the table store.
 
 use proto::keys::storage;
 use store::tables::RowLayout;

@@ -1,6 +1,7 @@
 //! Converts the rows of a data directory that version 0.1 wrote, when the node first opens it.
 //!
-//! The store knows the files of that version, and `proto` knows its rows. This joins the two.
+//! The `store` crate can read that version's files, and `proto` can convert its rows. This module
+//! connects the two.
 
 use proto::version_0_1::RowConverter;
 use store::StoreError;
@@ -22,7 +23,8 @@ impl RowView for ConvertedRows {
             && let Some((key, value)) = self.old.next()?
         {
             let converted = self.converter.convert(key, value);
-            // Not corruption: every replica would have this row, and all would give up their tables.
+            // Do not report a failed conversion as corruption. Every replica has the same row, so
+            // all of them would quarantine their tables.
             self.ready = converted.map_err(|error| StoreError::IncompatibleDirectory {
                 path: super::TABLES_DIR.to_owned(),
                 detail: format!(

@@ -24,8 +24,8 @@ use crate::protocol::{
 };
 use crate::send::SubmittedMessage;
 
-/// Bytes of node addresses per frame, about a dozen typical ones. Kept small because every welcome
-/// carries them.
+/// Maximum total size of the node addresses in one frame, enough for about a dozen typical ones. It
+/// is kept small, because every welcome frame carries the addresses.
 const NODES_BYTES_MAX: usize = 400;
 
 /// The tag of a frame that answers no request.
@@ -37,7 +37,8 @@ pub(crate) struct BinaryCodec {
     redirects: RedirectAddresses,
     /// The client asked for the other nodes' addresses.
     wants_nodes: bool,
-    /// The cluster's policy when the connection opened, for the welcome.
+    /// Whether the cluster forbade encryption when the connection opened. The welcome frame reports
+    /// this.
     encryption_forbidden: bool,
 }
 
@@ -207,7 +208,8 @@ impl BinaryCodec {
 }
 
 fn id_bytes(id: chat::ConversationId) -> Bytes {
-    // The value is cloned during encoding, which would cost a second allocation for a copied slice.
+    // Use `from_owner`, because the value is cloned during encoding. If the `Bytes` were copied
+    // from a slice, that clone would cost a second allocation.
     Bytes::from_owner(*id.as_bytes())
 }
 
@@ -240,8 +242,8 @@ fn refuse_change(tag: u64, change_id: String, error: &DecodeError) -> ClientRequ
     ClientRequest::Invalid(Box::new(response))
 }
 
-/// Refuses the request in a frame that does not decode. If the request cannot be identified, fails
-/// with `bad_frame`, which closes the connection.
+/// Handles a frame that fails to decode, by refusing only the request in it. If the request cannot
+/// be identified, fails with `bad_frame`, which closes the connection.
 fn refuse_malformed_request(frame: Bytes, error: &DecodeError) -> Result<ClientRequest, Problem> {
     let ids = RequestIds::from_frame(frame);
     match (ids.send, ids.change) {

@@ -146,7 +146,9 @@ impl JsonCodec {
                 }
                 Err(invalid) => {
                     let result = Err(json_problem(&invalid.error));
-                    // The response echoes the readable fields of the item, which are retained here.
+                    // These two fields can stay empty. The response echoes the fields of the item
+                    // that could be parsed, and takes them from the `PendingItem` that is stored
+                    // here.
                     let conversation = None;
                     let message_id = String::new();
                     let tag = frame.add_item(PendingItem::Invalid(invalid));
@@ -232,7 +234,8 @@ impl JsonCodec {
             SessionOutput::GoAway { addresses, resume } => {
                 push_frame(&GoAwayFrame::new(id, addresses, resume), out);
             }
-            // The JSON protocol has no frames for these. Catch-up has no end marker.
+            // The JSON protocol has no frames for these outputs. In particular, it does not mark
+            // the end of a catch-up.
             SessionOutput::CaughtUp
             | SessionOutput::Left(_)
             | SessionOutput::NewGroup(_)
@@ -256,16 +259,18 @@ impl JsonCodec {
         }
     }
 
-    /// Returns the messages whose acknowledgements wait for their current status, each with the
-    /// status that is known.
+    /// Returns the messages whose acknowledgements are held back until the driver has read their
+    /// current delivery status. Each comes with the status that the session already knows.
     pub(crate) fn outdated_acks(&self) -> Vec<(CanonicalId, DeliveryStatus)> {
         self.awaiting_status.iter().flatten().filter_map(outdated_status).collect()
     }
 
     /// Encodes the responses that waited for the statuses of [`JsonCodec::outdated_acks`].
     ///
-    /// A status holds for all earlier messages too. The statuses were read at different moments, and
-    /// can be ahead of what the session knows, so each also raises the earlier acknowledgements.
+    /// The statuses were read at different moments, and can be ahead of what the session knows, so
+    /// a later message could appear to be further along than an earlier one. But if a message was
+    /// delivered or read, so were all earlier messages of its conversation. Each status is
+    /// therefore also applied to the acknowledgements of earlier messages.
     pub(crate) fn encode_acks(&mut self, mut statuses: AckStatuses, out: &mut FrameBuffer) {
         for (id, known) in self.awaiting_status.iter().flatten().filter_map(acked_status) {
             statuses.entry((id.conversation, id.seq)).or_insert(Ok(known));
@@ -299,7 +304,9 @@ impl JsonCodec {
             _ => return,
         };
         for Message { conversation, seq, sender, .. } in messages {
-            // The user's messages from other connections are rare, and are read when needed.
+            // A message from this user was sent from another of their connections. That is rare, so
+            // `recent` does not record it and forgets the conversation instead. Such messages are
+            // read from the shard when they are needed.
             if sender.as_str() == self.user {
                 self.recent.remove(*conversation)
             } else {
@@ -324,8 +331,8 @@ impl JsonCodec {
             let patch = patches.get(&message.seq);
             let status = statuses.status_of(message);
             payload.push(&message_item(message, patch, kind, status));
-            // Measure the encoded size: the message may have been edited, and escaping can turn one
-            // byte into six.
+            // Check the encoded size instead of the stored size. The message may have been edited,
+            // and escaping can turn one byte into six.
             if payload.size_bytes() > BATCH_BYTES_MAX {
                 self.flush_messages(out);
             }
@@ -406,8 +413,11 @@ fn known_status(to: &Recipient, ack: &SendAck) -> DeliveryStatus {
     DeliveryStatus { delivered: ack.delivered, read: ack.read, counts }
 }
 
-/// Returns the message and its known status if `response` acknowledges a duplicate, or a message that
-/// other members may already have received.
+/// If the status in the acknowledgement `response` may be outdated, returns its message and the
+/// known status.
+///
+/// That is the case if the message is a duplicate, or if other members may already have received
+/// it.
 fn outdated_status(response: &ReadyResponse) -> Option<(CanonicalId, DeliveryStatus)> {
     let (_, ack) = response.result.as_ref().ok()?;
     acked_status(response).filter(|_| ack.duplicate || ack.delivered || response.status_changed)
@@ -459,7 +469,7 @@ fn message_item(
 /// Encodes a live message as a bare payload item, which all recipients share.
 fn encode_live_item(message: &Message, Audience { kind, .. }: &Audience) -> Bytes {
     let counts = matches!(kind, ConversationKind::Group { .. }).then_some((0, 0));
-    // No member has received it yet.
+    // The message has only just been stored, so no member has received it yet.
     let status = DeliveryStatus { delivered: false, read: false, counts };
     server::encode(&message_item(message, None, kind, status)).into()
 }

@@ -116,8 +116,8 @@ impl Session {
         }
     }
 
-    /// Broadcasts that the user started or stopped typing, unless the same state was just
-    /// broadcast or the conversation is a channel.
+    /// Broadcasts that the user started or stopped typing. Does nothing if the same state was just
+    /// broadcast, or if the conversation is a channel.
     pub(super) fn set_typing(
         &mut self,
         now: Instant,
@@ -134,8 +134,9 @@ impl Session {
     /// Handles a hint that a user started or stopped typing.
     pub(crate) fn handle_typing(&mut self, now: Instant, typing: &TypingEvent) {
         let Some(identity) = self.identity() else { return };
-        // A connection that tracks only the conversations that changed relies on the sender
-        // of the hint to check membership.
+        // Typing indicators are normally shown only for conversations that this connection tracks.
+        // But a connection that tracks conversations lazily may not have loaded this one yet, so it
+        // relies on the sender of the hint to have checked the user's membership.
         let known = self.tracks_lazily || self.deliveries.kind(typing.conversation).is_some();
         let is_relevant = typing.user != identity.user && known;
         if is_relevant && self.typing.record(now, typing) {

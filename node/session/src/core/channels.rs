@@ -8,11 +8,11 @@ use super::Session;
 use crate::deliveries::DevicePosition;
 use crate::protocol::SessionOutput;
 
-/// Most channel heads in one frame, which then takes about 25 KiB at most.
+/// Maximum number of channel heads in one frame. With this limit, a frame is at most about 25 KiB.
 const HEADS_PER_FRAME: usize = 64;
 
 impl Session {
-    /// Whether this connection has a position in the conversation, and it is a channel.
+    /// Returns whether the conversation is a channel that this connection tracks.
     pub(crate) fn is_channel(&self, id: ConversationId) -> bool {
         self.deliveries.is_channel(id)
     }
@@ -22,19 +22,20 @@ impl Session {
         self.deliveries.has_channels()
     }
 
-    /// Requests a check of a channel. Requests that are pending together share one action.
+    /// Requests a check of a channel, which subscribes to it and reads the device's position in it.
+    /// All pending requests are combined into one action.
     pub(crate) fn request_channel_check(&mut self, id: ConversationId) {
         self.deliveries.request_channel_check(id);
     }
 
-    /// Records that a channel ended at `seq` when the client was welcomed, so that it is sent the
-    /// later posts.
+    /// Records that a channel's last post was `seq` when the client was sent its welcome, so that
+    /// the client is sent all later posts.
     pub(crate) fn start_channel_after(&mut self, id: ConversationId, seq: Seq) {
         self.deliveries.start_channel_after(id, seq);
     }
 
-    /// Handles the result of the check of `channels`. Those that could not be read are missing from
-    /// `positions`, and `None` means that the user is not a member.
+    /// Handles the result of checking `channels`. A channel that could not be read is missing from
+    /// `positions`. A position of `None` means that the user is not a member of that channel.
     pub(crate) fn handle_channels(
         &mut self,
         channels: BTreeSet<ConversationId>,

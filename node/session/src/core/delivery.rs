@@ -2,7 +2,9 @@
 //! of the user's own messages.
 //!
 //! Status is derived from a conversation's watermarks: the seqs up to which all other members have
-//! received and read it.
+//! received and read it. A status must never move backwards, so none is sent until the
+//! conversation's slot is *fresh*, which means that a read barrier on its shard has completed since
+//! the connection opened.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,8 +22,8 @@ use crate::deliveries::{DeliveryBatch, DevicePosition, HintAction, StoredPage};
 use crate::protocol::{Action, SessionOutput, StatusUpdate, Watermarks};
 use crate::sends::PendingSends;
 
-/// Limit on the untracked conversations for which progress is buffered. On overflow, all positions
-/// are reloaded instead.
+/// Maximum number of untracked conversations for which other members' progress is buffered. If
+/// there are more, the buffer is cleared and all positions are reloaded instead.
 const EARLY_PROGRESS_MAX: usize = 256;
 /// Most heads in one frame.
 const HEADS_PER_FRAME: usize = 256;
@@ -42,8 +44,8 @@ impl Session {
         self.emit_caught_up();
     }
 
-    /// Like [`Self::handle_positions`], for a reload of only the conversations in `slots`. Also
-    /// repeats the reads there that failed while their shard was unavailable.
+    /// Like [`Self::handle_positions`], but for a reload of only the conversations in `slots`. Also
+    /// retries the reads in those slots that failed while their shard was unavailable.
     pub(crate) fn handle_slot_positions(
         &mut self,
         positions: Vec<(ConversationId, DevicePosition)>,
@@ -61,8 +63,11 @@ impl Session {
         self.emit_caught_up();
     }
 
-    /// Records that `slots` could not be read when a JSON client connected, at `opened_at`. The
-    /// messages that it would have skipped there are skipped once they are read.
+    /// Records that `slots` could not be read when a JSON client connected, at `opened_at`.
+    ///
+    /// The connection does not send a device the messages that the device itself sent before it
+    /// connected. For these slots, the connection cannot tell yet which messages those are. It
+    /// finds that out later, once the slots can be read.
     pub(crate) fn record_unreadable(&mut self, slots: &BTreeSet<u16>, opened_at: Timestamp) {
         self.deliveries.record_unreadable(slots, opened_at);
     }
@@ -87,19 +92,23 @@ impl Session {
         self.with_status = true;
     }
 
-    /// Records that the connection tracks some conversations only once they change: it has resumed, or
-    /// the user's list is long.
+    /// Records that the connection starts to track some conversations only when they change. This
+    /// is the case if it has resumed from a token, or if the user's conversation list is long.
     pub(crate) fn track_lazily(&mut self) {
         self.tracks_lazily = true;
     }
 
-    /// Records that the device has confirmed changes before, and so is sent the old ones.
+    /// Records that the device has confirmed changes before. Such a device is also sent the changes
+    /// that were made before this connection opened.
     pub(crate) fn keep_old_changes(&mut self) {
         self.deliveries.keep_old_changes();
     }
 
-    /// Tells a client that takes heads that changes of its list's flags may have been missed. Older
-    /// clients would not know what to do.
+    /// Tells the client that it may have missed changes to the flags in its conversation list, such
+    /// as pinned or muted.
+    ///
+    /// Only clients that accept conversation heads are told, because older clients would not
+    /// understand the notification.
     pub(crate) fn report_missed_flags(&mut self) {
         if self.identity().is_some() && self.deliveries.prefers_heads() {
             self.emit(SessionOutput::ListChanged(None));
@@ -131,7 +140,8 @@ impl Session {
     }
 
     /// Returns the conversations in which the device's next connection would have something to
-    /// deliver, even if nothing else happened. `None` if that cannot be determined yet.
+    /// deliver, even if nothing new happens before it connects. Returns `None` if that cannot be
+    /// determined yet.
     pub(crate) fn unconfirmed(&self) -> Option<BTreeSet<ConversationId>> {
         let mut unconfirmed = self.deliveries.unconfirmed()?;
         for action in &self.actions {
@@ -164,8 +174,11 @@ impl Session {
         self.deliveries.last_seq(conversation)
     }
 
-    /// Returns whether the hint for an acknowledged own message is still to come and would add
-    /// nothing. If so, records the hint as seen, and the caller may suppress it.
+    /// Returns whether the caller may suppress the hint for a message that this connection has sent
+    /// and acknowledged.
+    ///
+    /// It may if that hint has not arrived yet and would be redundant. In that case, this function
+    /// records the hint as seen.
     pub(crate) fn try_skip_hint(&mut self, conversation: ConversationId, seq: Seq) -> bool {
         self.deliveries.try_skip_hint(conversation, seq)
     }
@@ -179,8 +192,9 @@ impl Session {
     ) {
         match &position {
             None => self.emit_left(conversation),
-            // The group's creation and its entry in the user's list each cause a refresh, so the last
-            // of these frames follows the entry.
+            // A new group causes two refreshes, and each one sends `NewGroup`: one when the group
+            // is created, and one when it is added to the user's conversation list. So the client
+            // always gets a `NewGroup` frame after the list entry exists.
             Some(position) if is_empty_group(position) && self.identity().is_some() => {
                 self.emit(SessionOutput::NewGroup(conversation));
             }
@@ -201,8 +215,10 @@ impl Session {
                 let id = message.conversation;
                 let seq = message.seq;
                 let is_own_send = is_own(&self.sends, identity.device, message);
-                // The client may already have seen a later status of the user's message elsewhere,
-                // so read it from the replica. In a channel the status never changes.
+                // The hint carries the message without any receipts. If the user sent this message
+                // from another connection, the client may already have seen a later status
+                // elsewhere, so read the message with its current status from the replica. That is
+                // unnecessary in a channel, where the status never changes.
                 let needs_status =
                     self.with_status && !is_own_send && message.sender == identity.user;
                 if needs_status && !self.deliveries.is_channel(id) {
@@ -228,26 +244,30 @@ impl Session {
                 self.emit(SessionOutput::EntryChanged(*conversation, *change));
                 self.deliveries.marked_unread.remove(conversation);
                 self.deliveries.marked_unread.extend(change.marked_unread.then_some(*conversation));
-                // The position says from where on messages and their changes may be sent.
+                // The user may have deleted their history. Refresh the position, because it
+                // determines the first message and the first change that may be sent.
                 self.deliveries.request_refresh(*conversation)
             }
             Hint::MembershipChanged(conversation) => {
                 self.deliveries.start_channel_after(*conversation, Seq(0));
                 self.deliveries.request_refresh(*conversation)
             }
-            // Typing hints go to `handle_typing`, which is given the time.
+            // Typing hints are handled by `handle_typing` instead, because they need the current
+            // time.
             Hint::Typing(_) => HintAction::Nothing,
             Hint::Partial(partial) => {
                 return self.emit(SessionOutput::Partial(Arc::clone(partial)));
             }
             Hint::Removed(conversation) => {
-                // Sent even if this connection does not track the conversation, because the client
-                // may know it.
+                // Send `Left` even if this connection does not track the conversation, because the
+                // client may still know about it.
                 if !self.deliveries.has_left(*conversation) {
                     self.emit(SessionOutput::Left(*conversation));
                 }
                 self.deliveries.untrack(*conversation);
-                // If positions are still being loaded, they may bring the conversation back.
+                // A load of the positions may still be in progress. Its result may be from before
+                // the removal, and would make the connection track the conversation again. Request
+                // a refresh to correct that.
                 let action = self.deliveries.request_refresh(*conversation);
                 self.emit_caught_up();
                 action
@@ -311,8 +331,9 @@ impl Session {
             let sent_earlier = message.device == identity.device && is_old;
             sent_earlier || is_own(sends, identity.device, message)
         };
-        // Another node may have sent the client a later status of an own message than this replica
-        // has.
+        // Until the slot is fresh, this replica may lag, and another node may already have sent the
+        // client a later status for one of the user's own messages. If messages are sent with their
+        // status, the user's own messages must therefore wait.
         let may_lag = self.with_status && !self.freshness.is_fresh(conversation);
         let must_wait = |message: &Message| may_lag && message.sender == identity.user;
         if let Some(batch) = self.deliveries.accept_page(conversation, page, should_skip, must_wait)
@@ -367,14 +388,15 @@ impl Session {
         }
     }
 
-    /// Reports other members' progress over the `affected` messages, for which this connection got
-    /// no hint.
+    /// Reports that other members have received or read the `affected` messages, when this
+    /// connection got no hint about that.
     pub(crate) fn handle_missed_progress(&mut self, id: ConversationId, affected: &SeqRanges) {
         if self.deliveries.is_channel(id) {
             return;
         }
         if self.deliveries.has_watermarks(id) {
-            // Comparing the current watermarks with the ones last sent shows what changed.
+            // The connection knows which watermarks it last sent, so `affected` is not needed.
+            // Reading the current watermarks and comparing them shows what has changed.
             self.request_watermarks(id);
         } else if self.deliveries.kind(id).is_none() {
             self.buffer_early_progress(id, affected);
@@ -412,9 +434,11 @@ impl Session {
         }
     }
 
-    /// Buffers `affected` and reports it once the watermarks have been read from the replica. The first
-    /// hint of a conversation cannot be trusted: it may have been queued before the slot became
-    /// fresh.
+    /// Buffers the `affected` messages, and reports their status once the watermarks have been read
+    /// from the replica.
+    ///
+    /// The watermarks in a conversation's first hint cannot be trusted. The hint may have been
+    /// queued before the slot became fresh, while the replica was still lagging.
     fn report_after_watermarks_read(&mut self, id: ConversationId, affected: &SeqRanges) {
         if !self.ensure_fresh(id, affected) {
             return;
@@ -426,8 +450,10 @@ impl Session {
         }
     }
 
-    /// Returns whether status may be sent now. If the replica may lag, buffers `affected`, starts
-    /// waiting for the slot and returns `false`.
+    /// Returns whether the conversation's slot is fresh, so that a status may be sent now.
+    ///
+    /// If it is not, the replica may lag. This function then buffers `affected`, starts waiting for
+    /// the slot to become fresh, and returns `false`.
     fn ensure_fresh(&mut self, id: ConversationId, affected: &SeqRanges) -> bool {
         if self.freshness.is_fresh(id) {
             return true;
@@ -444,8 +470,10 @@ impl Session {
         self.freshness.add_waiter(id);
     }
 
-    /// Buffers progress in a conversation whose position is not loaded yet. An own message may be
-    /// read while the connection is still opening, and that hint is not repeated.
+    /// Buffers other members' progress in a conversation whose position is not loaded yet.
+    ///
+    /// Another member may read one of the user's messages while the connection is still opening.
+    /// The hint about that arrives only once, so it must be kept until the position is loaded.
     fn buffer_early_progress(&mut self, id: ConversationId, affected: &SeqRanges) {
         if self.early_progress.len() == EARLY_PROGRESS_MAX && !self.early_progress.contains_key(&id)
         {
@@ -466,10 +494,11 @@ impl Session {
         }
     }
 
-    /// Emits a status update if `affected` is not empty or the watermarks rose above those last sent.
+    /// Emits a status update if `affected` is not empty, or if the watermarks have risen above
+    /// those that were last sent.
     ///
-    /// Messages between the old and new watermarks count as affected only if the old watermarks had been
-    /// read from the replica.
+    /// The messages between the old and the new watermarks are added to `affected`, but only if the
+    /// old watermarks had been read from the replica.
     pub(super) fn emit_status(
         &mut self,
         id: ConversationId,
@@ -513,7 +542,10 @@ impl Session {
     }
 }
 
-/// Whether this is a group of which no message, change or channel head would tell the client.
+/// Returns whether the conversation is a group without any messages or changes.
+///
+/// The client must be told of such a group explicitly, because there is no message, change or
+/// channel head from which it would learn of it.
 fn is_empty_group(position: &DevicePosition) -> bool {
     let is_group = matches!(*position.kind, ConversationKind::Group { .. });
     let is_empty = position.last == Seq(0) && position.last_change == ChangeNumber(0);

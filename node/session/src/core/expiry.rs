@@ -1,6 +1,8 @@
-//! Closes a connection when the issuer's token that opened it expires, unless the client has
-//! presented a fresh one. An issuer revokes access by issuing no more tokens, so expiry is the only
-//! way in which the cluster learns of it (decision 0048).
+//! Closes a connection when the external issuer's token that opened it expires, unless the client
+//! has presented a fresh token.
+//!
+//! An issuer revokes access by issuing no more tokens, so expiry is the only way in which the
+//! cluster learns of a revocation (decision 0048).
 
 use auth::problems::from_token;
 use auth::tokens::{Identity, TokenError};
@@ -12,12 +14,14 @@ use tokio::time::Instant;
 use super::Session;
 use crate::protocol::Action;
 
-/// A verified token of an issuer, and when it stops keeping a connection open.
+/// A verified token from an external issuer, and the time until which it keeps the connection open.
 #[derive(Debug)]
 pub(crate) struct TokenExpiry {
-    /// Recognises the token when it is repeated. The token itself can be many kilobytes long.
+    /// A hash of the token, used to recognise it when the client sends it again. The token itself
+    /// is not kept, because it can be many kilobytes long.
     digest: Digest,
-    /// The client's name for its device, which later tokens on the connection are verified with.
+    /// The id that the client gave for its device. Later tokens on this connection are verified
+    /// with the same id.
     installation: Option<InstallationId>,
     at: Instant,
 }
@@ -33,8 +37,10 @@ impl TokenExpiry {
 }
 
 impl Session {
-    /// A token was verified: the one that opened the connection, or a later one. A refused token
-    /// closes the connection; an older one does not shorten its life.
+    /// Handles the result of verifying a token: the one that opened the connection, or a later one.
+    ///
+    /// A refused token closes the connection. A token that expires earlier than the current one
+    /// does not shorten the connection's lifetime.
     pub(crate) fn handle_token(&mut self, verified: Result<TokenExpiry, Problem>) {
         self.renewing = false;
         match verified {
@@ -46,7 +52,8 @@ impl Session {
         }
     }
 
-    /// The client presents a token on the open connection. Some repeat theirs in every frame.
+    /// Handles a token that the client presents on the open connection. Some clients repeat their
+    /// token in every frame.
     pub(super) fn present_token(&mut self, identity: &Identity, token: String) {
         if let Some(expiry) = self.expiry.as_ref().filter(|expiry| !expiry.is_of(&token)) {
             self.renewing = true;

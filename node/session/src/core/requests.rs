@@ -18,7 +18,8 @@ use crate::sends::PendingSend;
 
 /// Limit on a session's history requests in flight.
 const HISTORY_REQUESTS_MAX: usize = 8;
-/// Retry delay suggested at that limit. A page takes milliseconds.
+/// The retry delay that is suggested to a client at that limit. It is short, because reading a page
+/// takes only milliseconds.
 const HISTORY_RETRY_AFTER: Duration = Duration::from_millis(100);
 
 impl Session {
@@ -51,8 +52,10 @@ impl Session {
         self.actions.push_back(Action::Propose { ticket, proposal });
     }
 
-    /// Confirms the messages up to `seq`. `read` is `None` if they were only delivered, and otherwise
-    /// has those that the device could not decrypt.
+    /// Confirms the messages up to `seq`.
+    ///
+    /// `read` is `None` if the messages were only delivered. If they were read, it holds the ranges
+    /// of those that the device could not decrypt.
     pub(super) fn confirm(
         &mut self,
         identity: &Identity,
@@ -64,12 +67,15 @@ impl Session {
         let mut cursor = self.deliveries.cursor(conversation);
         let last_seq = self.deliveries.last_seq(conversation);
         if self.deliveries.is_channel(conversation) {
-            // A channel stores only how far the user has read, so any delivery counts as confirmed.
-            // Only the shard can say whether a later message exists.
+            // A channel stores only how far the user has read, so a delivery confirmation needs no
+            // write: just advance the cursor in memory. Do so only up to the last seq that this
+            // connection knows. A confirmation beyond that still goes to the shard, because only
+            // the shard can say whether such a message exists.
             cursor.delivered = cursor.delivered.max(seq.min(last_seq));
         }
         let confirmed = if read.is_some() { cursor.read } else { cursor.delivered };
-        // Reading removes the user's mark, even if it moves no cursor.
+        // A read confirmation also clears the user's "marked as unread" flag. If that flag is set,
+        // the command must be proposed even if it moves no cursor.
         let removes_mark = read.is_some() && self.deliveries.marked_unread.contains(&conversation);
         if (seq <= confirmed && !removes_mark) || planted::bug(planted::Bug::ConfirmNotWritten) {
             return self.emit_confirmed(tag, conversation, Ok(cursor));
@@ -90,9 +96,10 @@ impl Session {
         self.actions.push_back(Action::Confirm { ticket, proposal, is_known: seq <= last_seq });
     }
 
-    /// Answers a confirmation, and on success raises the connection's cursor. The leader and the
-    /// local replica both supply cursors, and either may be the older one, so the response has the
-    /// highest that this connection has seen.
+    /// Answers a confirmation, and on success raises the connection's cursor.
+    ///
+    /// Both the leader and the local replica supply cursors, and either may be behind the other.
+    /// The response therefore has the highest cursor that this connection has seen.
     fn emit_confirmed(
         &mut self,
         tag: u64,
@@ -130,8 +137,10 @@ impl Session {
         self.sends.get(ticket)
     }
 
-    /// Handles the result of [`Action::Propose`] or [`Action::Confirm`]. For a message, returns when its request arrived
-    /// and its conversation.
+    /// Handles the result of [`Action::Propose`] or [`Action::Confirm`].
+    ///
+    /// If the proposal was a message, returns the time at which its request arrived, and its
+    /// conversation.
     pub(crate) fn handle_outcome(
         &mut self,
         ticket: Ticket,

@@ -123,7 +123,8 @@ impl Script {
         script
     }
 
-    /// A session with positions loaded, given as `(next, last)`.
+    /// Returns a session that has loaded `positions`. Each is given as the next seq to deliver and
+    /// the conversation's last seq.
     fn open(positions: &[(u64, u64)]) -> Self {
         let mut script = Self::authenticated();
         let positions =
@@ -517,8 +518,10 @@ async fn stopping_node_sends_go_away_and_closes() {
     assert!(matches!(end, Some(Action::Close(CloseReason::GoingAway))), "{end:?}");
 }
 
-/// The connection has read ahead of its hints, so it hears of a removal after the posts that followed
-/// the rejoin.
+/// The connection's reads from the shard can be ahead of its hints.
+///
+/// Here the user was removed from a channel and has rejoined, and the connection has already sent
+/// the posts after the rejoin when the hint about the removal arrives.
 #[test]
 fn channel_head_after_a_late_removal_follows_the_posts_that_were_sent() {
     let group = chat::GroupId::parse("news").expect("valid");

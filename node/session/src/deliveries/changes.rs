@@ -1,5 +1,5 @@
-//! Delivery of changes: every change that the user may see, in order, each after the messages that
-//! preceded it.
+//! Delivers changes, such as edits and reactions. The client gets every change that the user may
+//! see, in order, and each one only after the messages that preceded it.
 
 use std::sync::Arc;
 
@@ -7,15 +7,19 @@ use chat::{Change, ChangeNumber, ConversationId};
 
 use super::{DeliveryTracker, DevicePosition, HintAction, PendingRead};
 
-/// Whether the device has never confirmed a change. A client that does not support changes would
-/// otherwise be sent all of them on every connection.
+/// Returns whether the device has never confirmed a change in any conversation.
+///
+/// Such a device may not support changes at all. It would then never confirm them, and without this
+/// check it would be sent all changes again on every connection.
 pub(super) fn never_confirmed_changes(positions: &[(ConversationId, DevicePosition)]) -> bool {
     positions.iter().all(|(_, position)| position.confirmed_change == ChangeNumber(0))
 }
 
 impl DeliveryTracker {
-    /// Records that the client did not ask for changes made before this connection opened. They are
-    /// still sent if the device has ever confirmed a change, or if a shard cannot say.
+    /// Records that the client did not ask for changes made before this connection opened.
+    ///
+    /// They are still sent if the device has ever confirmed a change, or if that is unknown because
+    /// a shard could not be read.
     pub(crate) fn skip_old_changes(&mut self) {
         self.skips_old_changes = true;
     }
@@ -45,8 +49,9 @@ impl DeliveryTracker {
         let Some(state) = self.conversations.get_mut(&id) else { return HintAction::Refresh };
         state.last_change = state.last_change.max(change.number);
         state.last_seq = state.last_seq.max(change.after);
-        // A hinted change was made after the connection opened, even if it was already stored when
-        // the positions were read.
+        // A change that arrives as a hint was made after the connection opened. If it was already
+        // stored when the positions were read, it has been wrongly skipped as old, so move
+        // `next_change` back to it.
         if change.number < std::mem::take(&mut state.skipped_before) {
             state.next_change = change.number;
         }
@@ -79,7 +84,7 @@ impl DeliveryTracker {
         None
     }
 
-    /// Handles a page of changes and returns those to send. `None` means that the user may no
+    /// Handles a page of changes and returns those to send. If `page` is `None`, the user may no
     /// longer read the conversation.
     pub(crate) fn accept_change_page(
         &mut self,
@@ -114,8 +119,8 @@ impl DeliveryTracker {
         changes
     }
 
-    /// Queues a read if changes are missing and no messages are. Called again once missing messages
-    /// have been sent.
+    /// Queues a read of changes if some have not been sent yet, unless messages are missing too.
+    /// Messages go first, and this function is called again once they have been sent.
     pub(super) fn queue_change_read(&mut self, id: ConversationId) {
         let Some(state) = self.conversations.get_mut(&id) else { return };
         let complete = state.next > state.last_seq;

@@ -1,14 +1,17 @@
-//! Delivery in channels, which have no cursors: a connection is sent a channel's *head* (its last
-//! seq and change number, and the user's read marker), and then what follows it.
+//! Delivery in channels. Channels have no delivery cursors, so a connection is first sent a
+//! channel's *head*, and then everything that follows it.
+//!
+//! The head has the channel's last seq, its last change number, and the user's read marker.
 //!
 //! A channel's position comes only from a *check*, in which the driver subscribes to the channel
-//! and then reads the membership and the head. Any other read that finds a channel requests a
-//! check. So does a gap of more than [`GAP_MAX`], so that slow connections cannot each read a long
-//! history.
+//! and then reads the membership and the head. If any other read finds that a conversation is a
+//! channel, it requests a check. A gap of more than [`GAP_MAX`] also causes a check, which skips to
+//! a new head. This keeps slow connections from each reading a long history.
 //!
-//! A client expects every post from the moment that it is welcomed or its user joins, but the first
-//! check runs later. So that the posts in between are delivered, the head that is sent has the seq
-//! of that earlier moment, unless more than [`GAP_MAX`] posts have followed it.
+//! A client expects every post from the moment that it is sent its welcome or its user joins the
+//! channel, but the first check runs later than that. To deliver the posts in between, the
+//! connection sends a head with the seq of that earlier moment, unless more than [`GAP_MAX`] posts
+//! have been made since.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,12 +21,13 @@ use chat::{ChangeNumber, ConversationId, ConversationKind, Seq};
 use super::{ConversationState, DeliveryTracker, DevicePosition};
 use crate::protocol::ChannelStart;
 
-/// Most messages, and most changes, of a channel that a connection reads from history to fill a
-/// gap.
+/// Maximum number of a channel's messages that a connection reads from history to fill a gap. The
+/// same limit applies separately to changes.
 pub(crate) const GAP_MAX: u64 = 64;
 
 impl ConversationState {
-    /// Whether this is a channel in which too much is missing up to `last` and `last_change`.
+    /// Returns whether this is a channel in which the connection is more than `GAP_MAX` messages
+    /// behind `last`, or more than `GAP_MAX` changes behind `last_change`.
     fn is_far_behind(&self, last: Seq, last_change: ChangeNumber) -> bool {
         self.is_channel
             && (last.0 >= self.next.0 + GAP_MAX || last_change.0 >= self.next_change.0 + GAP_MAX)
@@ -51,8 +55,8 @@ impl DeliveryTracker {
         self.channels_to_check.insert(id);
     }
 
-    /// If `id` is not tracked and turns out to be a channel, makes its delivery start after `seq`,
-    /// or where the user joined if that is later.
+    /// Sets where delivery will start if the untracked conversation `id` turns out to be a channel:
+    /// after `seq`, or where the user joined if that is later.
     pub(crate) fn start_channel_after(&mut self, id: ConversationId, seq: Seq) {
         if !self.conversations.contains_key(&id) {
             let start = self.channel_starts.entry(id).or_default();
@@ -65,7 +69,9 @@ impl DeliveryTracker {
         let requested = self.channel_starts.get(&id).map(|seq| seq.0.max(position.next.0 - 1));
         let near_the_end = position.last.0.saturating_sub(GAP_MAX)..=position.last.0;
         let start = requested.filter(|seq| near_the_end.contains(seq)).unwrap_or(position.last.0);
-        // The news of a removal can arrive after posts that followed the rejoin. Those are not sent again.
+        // The user may have been removed and have rejoined, and the hint about the removal can
+        // arrive after the connection has already sent posts from after the rejoin. Start after
+        // those posts, so that they are not sent again.
         Seq(start.max(self.left.get(&id).map_or(0, |next| next.0.saturating_sub(1))))
     }
 
@@ -74,16 +80,19 @@ impl DeliveryTracker {
         Some(std::mem::take(&mut self.channels_to_check)).filter(|channels| !channels.is_empty())
     }
 
-    /// Records that a check could not read the membership. The hints that its subscription has
-    /// queued may be from after a removal, so until the next check they only cause reads.
+    /// Records that a check could not read the user's membership.
+    ///
+    /// The user may have been removed, and the channel's subscription may have queued hints for
+    /// posts from after the removal. So until the next check, a hint is not delivered directly, and
+    /// only causes a read from the shard.
     pub(crate) fn distrust_hints(&mut self, id: ConversationId) {
         if let Some(state) = self.conversations.get_mut(&id) {
             state.trusts_hints = false;
         }
     }
 
-    /// Handles a check that found the user to be a member. Returns the head to send, unless
-    /// delivery continues where it was.
+    /// Handles a check that found the user to be a member. Returns the head to send to the client,
+    /// or `None` if delivery simply continues where it was.
     pub(crate) fn accept_channel(
         &mut self,
         id: ConversationId,
@@ -95,14 +104,16 @@ impl DeliveryTracker {
         let start = self.channel_start(id, &position);
         let mut continues = false;
         if let Some(state) = self.conversations.get_mut(&id) {
-            // The gap is hidden from the user if they have rejoined, or if it has expired.
+            // Delivery can continue only if the user may see everything that has not been sent yet.
+            // They may not if they have left and rejoined, or if those posts have expired.
             let is_visible =
                 position.next <= state.next && position.next_change <= state.next_change;
             continues = is_visible && !state.is_far_behind(last_seq, last_change);
             if !continues {
                 state.next = state.next.max(last_seq.next());
             }
-            // The read has seen every hint so far. Taking its values also ends `must_skip`.
+            // The check's read includes everything that has been hinted so far, so its values can
+            // replace the known ones. This also makes `must_skip` false again.
             state.last_seq = last_seq;
             state.last_change = last_change;
             state.trusts_hints = true;

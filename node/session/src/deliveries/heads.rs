@@ -1,16 +1,18 @@
-//! Skips a long backlog, for a client that prefers a *head*: the seq after which delivery continues.
+//! Skips a long backlog of messages if the client prefers that. The client is sent a *head*
+//! instead, which is the seq after which delivery continues.
 //!
-//! The client reads what it wants of the gap from history. The device's cursor does not move, and
-//! changes are sent as usual. An encrypted conversation is never skipped, because its keys advance with
-//! each handshake.
+//! The client can read any skipped messages that it wants from history. The device's cursor does
+//! not move, and changes are sent as usual. The backlog of an encrypted conversation is never
+//! skipped, because its keys advance with each handshake message, so the device needs all of them.
 
 use chat::{ConversationId, Seq};
 
 use super::{DeliveryTracker, DevicePosition};
 
-/// The longest backlog of one conversation that is sent: one read.
+/// The longest backlog of one conversation that is sent rather than skipped. It fits in one read.
 const BACKLOG_MAX: u64 = 64;
-/// The most messages of all backlogs together that one load of positions queues.
+/// Maximum total number of backlog messages, across all conversations, that one load of positions
+/// queues for sending.
 pub(super) const TOTAL_BACKLOG_MAX: u64 = 1000;
 
 impl DeliveryTracker {
@@ -27,8 +29,12 @@ impl DeliveryTracker {
         std::mem::take(&mut self.heads)
     }
 
-    /// Merges a position. In a conversation that was not tracked, the backlog is either charged to
-    /// `budget`, in messages, or skipped.
+    /// Merges a loaded position into the conversation's state, and decides whether to skip the
+    /// conversation's backlog.
+    ///
+    /// Only a conversation that was not tracked before can be skipped. `budget` is the number of
+    /// backlog messages that may still be sent. If such a conversation's backlog is not skipped, it
+    /// is subtracted from `budget`.
     pub(super) fn merge_or_skip(
         &mut self,
         id: ConversationId,
@@ -46,7 +52,8 @@ impl DeliveryTracker {
         }
         state.skipped_to = state.last_seq;
         state.next = state.last_seq.next();
-        // The client knows of the gap, so its resume token need not name the conversation.
+        // The head tells the client about the skipped messages, so its resume token need not list
+        // this conversation as having unconfirmed messages.
         state.first_unconfirmed.0 = state.next;
         self.heads.push((id, state.last_seq));
         self.advance(id);

@@ -1,8 +1,10 @@
-//! Decides which messages predate a connection, in a shard that was unavailable when it opened.
+//! Decides which messages were stored before a connection opened, for a shard that was unavailable
+//! at that time.
 //!
-//! In other shards, those are the messages up to the conversation's head at that moment. Here that
-//! head is unknown, so the message's timestamp is used. It comes from another node's clock, so it
-//! is trusted only for messages that were already stored when the conversation was first read.
+//! In other shards, these are the messages up to the conversation's head when the connection
+//! opened. For an unavailable shard that head is unknown, so the message's timestamp is used
+//! instead. The timestamp comes from another node's clock, so it is trusted only for messages that
+//! were already stored when the conversation was first read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +17,13 @@ use super::{DeliveryTracker, DevicePosition};
 pub(super) struct UnreadableSlots {
     slots: BTreeSet<u16>,
     opened_at: Timestamp,
-    /// Their conversations that have been read since.
+    /// The cutoffs of the conversations in these slots that have been read since.
     cutoffs: BTreeMap<ConversationId, Cutoff>,
 }
 
 impl UnreadableSlots {
-    /// Sets the conversation's cutoff, if it is in these slots and this is its first position.
+    /// Sets the conversation's cutoff, if the conversation is in one of the unreadable slots and
+    /// its position has now been loaded for the first time.
     pub(super) fn record_position(&mut self, id: ConversationId, position: &DevicePosition) {
         if self.slots.contains(&id.slot()) {
             let cutoff = Cutoff { last: position.last, opened_at: self.opened_at };
@@ -29,7 +32,8 @@ impl UnreadableSlots {
     }
 }
 
-/// Selects what one conversation stored before the connection opened. The default selects nothing.
+/// Identifies the messages that were stored in one conversation before the connection opened. The
+/// default value matches no message.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Cutoff {
     last: Seq,

@@ -11,19 +11,26 @@ use transport::{CloseReason, FrameReader, TransportError};
 
 use super::{Completion, Disconnect, Driver};
 
-/// Frames read per loop iteration, so that a fast sender does not starve its own output.
+/// Maximum number of frames that are read per loop iteration. Without a limit, a client that sends
+/// quickly could keep the driver from writing that client's output.
 const FRAMES_PER_ITERATION: usize = 64;
-/// No further frame is read in an iteration after this many bytes, which must be charged first.
+/// After this many bytes, no further frame is read in the same iteration, so that the cost of these
+/// bytes is charged before more are read.
 const BYTES_PER_ITERATION: usize = 64 << 10;
 /// Reading stops while this many bytes await approval, for example by a slow before-send hook.
 const UNAPPROVED_BYTES_MAX: usize = 256 << 10;
-/// A first frame up to this size, enough for the tokens, waits for its address's debt. A larger
-/// one is refused meanwhile, because waiting would hold its memory.
+/// The largest first frame that is accepted while the client's address is over its CPU budget. It
+/// is large enough for the tokens.
+///
+/// Such a frame waits until the address's debt is paid. A larger one is refused instead, because it
+/// would occupy memory while it waits.
 const SMALL_FIRST_FRAME_BYTES: usize = 16 << 10;
 
 impl Driver {
-    /// Returns whether to read another frame. A user above `limits.log_bytes` gets backpressure, and
-    /// still receives responses and messages meanwhile.
+    /// Returns whether to read another frame.
+    ///
+    /// Reading pauses while the user is above `limits.log_bytes`, which applies backpressure to the
+    /// client. The client still receives responses and messages meanwhile.
     pub(super) fn can_read(&mut self) -> bool {
         if !self.waits_for_log
             && let Some(budget) = cost::current_budget()

@@ -1,5 +1,5 @@
-//! Supplies what a connection delivers: fan-out hints, positions, and resume
-//! tokens, which let the device's next connection continue where this one is.
+//! Feeds the session with fan-out hints and positions, and issues resume tokens. A resume token
+//! lets the device's next connection continue where this one left off.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,11 +22,15 @@ use crate::reads::batch::READ_TIMEOUT;
 use crate::setup::{self, LoadMode, LoadedPositions, ReloadScope};
 use crate::status_resend::{self, NewestConfirmed, ReadNewestConfirmed};
 
-/// How often a client that asked for resume tokens gets a new one. A minute-old token is nearly as
-/// good as a new one, and each costs a sleeping device one frame.
+/// How often a client that asked for resume tokens gets a new one.
+///
+/// Once a minute is enough, because a minute-old token is nearly as good as a new one. Each token
+/// also costs a frame, which a sleeping device has to receive.
 const RESUME_TOKEN_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum age, in microseconds, of a stored message whose delivery is traced. A later read is not
-/// part of the message's delivery path and would evict newer trace entries.
+/// Maximum age, in microseconds, of a stored message whose delivery is traced.
+///
+/// If a message is read from the shard later than this, the read is no longer part of its original
+/// delivery. Tracing it would only evict newer trace entries.
 const TRACE_AGE_MAX_US: u64 = 10_000_000;
 
 impl Driver {
@@ -62,7 +66,8 @@ impl Driver {
             self.identity.clone().expect("only an authenticated session loads positions");
         let is_reload = self.positions_loaded || self.loads_in_flight > 0;
         self.loads_in_flight += 1;
-        // Clone `initial_heads`: a second load may overtake the first.
+        // Clone `initial_heads` instead of taking it. A second load may finish before the first
+        // one, and would need the heads too.
         let initial_heads = self.initial_heads.clone();
         let recency = self.first_load.take().unwrap_or_else(|| Recency::Linearizable.pinned());
         let mut resume_from = self.resume_from.take().map(|token| *token);
@@ -74,8 +79,10 @@ impl Driver {
         let context = Arc::clone(&self.context);
         let status_sent_through = (!self.binary).then(|| self.status_sent_through.clone());
         self.background.push(Box::pin(async move {
-            // A reload follows missed events, and the end of the session may have been among them.
-            // If they were those of other shards, the user's shard must not hold it up for long.
+            // A reload happens after events were missed, and one of those may have ended the
+            // device's session, so check for that. The check reads the user's shard. If only the
+            // events of other shards were missed, it has a timeout, so that the user's shard cannot
+            // hold up the reload for long.
             let check = setup::end_reason(&context, &identity);
             let ended = match &scope {
                 _ if !is_reload => None,
@@ -102,7 +109,9 @@ impl Driver {
                 let Some(mut since) = status_sent_through else {
                     return Ok((loaded, NewestConfirmed::new()));
                 };
-                // Nothing is known of the status updates that a new JSON client has missed.
+                // This JSON client has not resumed from a token, so the node cannot know which
+                // status updates it has missed. Clear the indexes that say how far it has been
+                // informed.
                 if !is_reload && matches!(loaded.mode, LoadMode::Full | LoadMode::Reset) {
                     since.clear();
                 }
@@ -179,7 +188,9 @@ impl Driver {
             LoadMode::Resumed => self.session.track_lazily(),
             LoadMode::PartlyResumed => {
                 self.session.track_lazily();
-                // Only JSON promises each missed status update, and some are no longer known.
+                // Some of the status updates that the client has missed are no longer known. The
+                // JSON protocol promises to report all of them, so a JSON client must be told. The
+                // binary protocol makes no such promise.
                 if !self.binary {
                     self.session.handle_reset();
                 }
@@ -187,7 +198,8 @@ impl Driver {
             LoadMode::Reset => self.session.handle_reset(),
             LoadMode::Full => {}
         }
-        // A reload means that updates were missed, and a resumed connection may have missed some.
+        // A JSON client must be sent the status updates that it missed. After a reload it has
+        // missed some, and on a resumed connection it may have.
         let is_reload = std::mem::replace(&mut self.positions_loaded, true);
         if !is_reload && !self.binary {
             self.session.record_unreadable(&unavailable, self.opened_at);
@@ -200,7 +212,8 @@ impl Driver {
                 let last = positions.iter().map(|(id, position)| (*id, position.last));
                 self.status_to_resend =
                     status_resend::messages_to_report(last, std::mem::take(&mut confirmed));
-                // The reload of those shards must then report their newest messages too.
+                // Some shards were unavailable. Clear the indexes, so that the later reload of
+                // those shards also reports the status of their newest messages.
                 if !unavailable.is_empty() {
                     self.status_sent_through.clear();
                 }
@@ -211,7 +224,9 @@ impl Driver {
             None => self.session.handle_positions(positions, &fresh),
         }
         self.note_missed_status(missed, confirmed);
-        // JSON reports status only when it changes. It has no frame for a conversation's watermarks.
+        // Send the current watermarks to a binary client. A JSON client needs them read only after
+        // a reload, because its protocol reports a status only when it changes, and has no frame
+        // for a conversation's watermarks.
         if self.binary || is_reload {
             recent.into_iter().for_each(|id| self.session.request_watermarks(id));
         }
@@ -261,7 +276,8 @@ impl Driver {
     /// receive anything more in the meantime.
     pub(super) async fn check_suspension(&mut self) {
         let (Some(mailbox), Some(identity)) = (&self.mailbox, &self.identity) else { return };
-        // Before the read, so that a suspension which the read misses is reported again.
+        // Clear the suspension before the read, so that a new suspension that the read misses is
+        // reported again.
         mailbox.clear_suspension();
         if let Some(reason) = setup::end_reason_after_suspension(&self.context, identity).await {
             self.session.handle_session_ended(reason);
@@ -281,7 +297,8 @@ impl Driver {
     /// every hint has now been taken.
     pub(super) fn drain_mailbox(&mut self) -> AppliedIndexes {
         let applied = self.context.checkpoints();
-        // Every hint up to `applied` was posted before this point.
+        // The checkpoints are read before the mailbox is emptied. So every hint up to `applied` has
+        // already been posted, and is taken here.
         if let Some(mailbox) = &self.mailbox {
             mailbox.take_all(&mut self.hints);
         }
@@ -289,8 +306,8 @@ impl Driver {
         applied
     }
 
-    /// Sets the point from which a JSON client must be sent status updates: that of its resume
-    /// token, or else now.
+    /// Sets the log indexes from which a JSON client must be sent status updates: those in its
+    /// resume token, or the current ones if it has no token.
     pub(super) fn init_status_tracking(&mut self) {
         if !self.binary {
             self.session.enable_inline_status();
@@ -323,7 +340,8 @@ impl Driver {
         let background = context.background.clone();
         let page = async move {
             let identity = identity.expect("only an authenticated session reads history");
-            // A partitioned node gets no event when the user signs out, so check explicitly.
+            // Check explicitly that the device's session is still active. If this node is
+            // partitioned, it gets no event when the user signs out.
             context.authenticator.check_request_session(&identity).await?;
             context.history.page(&identity.user, &query).await
         };
@@ -332,19 +350,22 @@ impl Driver {
         }));
     }
 
-    /// Returns a resume token for the current state, or `None` if that state cannot be determined
-    /// yet or the token would be too long. An earlier token remains valid in that case.
+    /// Returns a resume token for the current state.
+    ///
+    /// Returns `None` if that state cannot be determined yet, or if the token would be too long.
+    /// The client's earlier token remains valid in that case.
     pub(super) fn resume_token(&mut self) -> Option<String> {
         let identity = self.identity.clone()?;
         let mut applied = self.drain_mailbox();
         self.handle_hints();
-        // A token must not pass events whose conversations have not been read since.
+        // Issue no token while positions are loading or a shard is unavailable. A token's indexes
+        // must not move past a missed event until that event's conversation has been read again.
         let has_read_all = self.loads_in_flight == 0
             && (self.unavailable.is_none() || planted::bug(planted::Bug::TokenPassesUnreadEvents));
         let unconfirmed = self.session.unconfirmed().filter(|_| has_read_all)?;
         if !self.binary {
-            // The next connection reports status changes since the token, so the token must not be
-            // ahead of any unsent update.
+            // The next connection reports only the status changes after the token's indexes. So the
+            // indexes must not be ahead of any status update that has not been sent yet.
             self.hints_taken_through = Some(applied);
             self.advance_status_sent();
             applied = self.status_sent_through.clone();

@@ -18,7 +18,8 @@ pub(super) struct PendingProposal {
     pub(super) slot: u16,
     pub(super) submitted_at: Instant,
     pub(super) routed: OutcomeFuture,
-    /// Set if the response to a duplicate includes the message's current status.
+    /// The router, if the response to a duplicate message must include the message's current
+    /// status. That is the case for JSON clients.
     pub(super) router: Option<Router>,
     pub(super) is_receipt: bool,
 }

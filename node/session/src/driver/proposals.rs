@@ -44,6 +44,9 @@ impl Driver {
         let Proposal { conversation, command, .. } = proposal;
         if let Command::Confirm { read: true, unreadable, .. } = &command {
             // Receipts can overtake each other, and a message that counts as read stays read.
+            // Suppose that the previous receipt listed messages that the device could not decrypt.
+            // If this receipt were applied first, it would mark those messages as read for good. So
+            // wait for the previous one.
             if self.has_unreadable_in_flight {
                 self.await_receipts().await;
             }
@@ -58,8 +61,10 @@ impl Driver {
         self.outcomes.push(pending);
     }
 
-    /// Waits for the outcomes of the connection's receipts. The user counts as present until then,
-    /// because otherwise they could be notified of a message that they have confirmed.
+    /// Waits for the outcomes of the connection's receipts.
+    ///
+    /// The user keeps counting as online until the outcomes have arrived. Otherwise the user could
+    /// get a push notification for a message that they have already confirmed.
     pub(super) async fn await_receipts(&mut self) {
         let receipts = self.outcomes.iter().filter(|pending| pending.is_receipt);
         let mut tickets: BTreeSet<Ticket> = receipts.map(|pending| pending.ticket).collect();
@@ -71,7 +76,7 @@ impl Driver {
         }
     }
 
-    /// Completes the confirmations that were read before the connection ended.
+    /// Completes the confirmations that the client sent before the connection ended.
     pub(super) async fn finish_confirmations(&mut self) {
         for action in self.session.take_confirmations() {
             if let Action::Confirm { ticket, proposal, is_known } = action {
@@ -91,8 +96,10 @@ impl Driver {
         admission.admit(Instant::now(), ticket, proposal.conversation, &message.message_id)
     }
 
-    /// Submits a proposal that no earlier one holds back, or starts its approval. Returns whether
+    /// Starts the approval of a proposal if it needs one, and otherwise submits it. Returns whether
     /// it was submitted.
+    ///
+    /// The proposal must not be waiting behind an earlier one.
     fn approve_or_submit(&mut self, mut queued: QueuedProposal) -> bool {
         if !self.context.pipeline.needs_approval(&queued.proposal) {
             self.submit(queued);
@@ -107,8 +114,8 @@ impl Driver {
         false
     }
 
-    /// Submits or fails the proposal whose approval has ended, then continues with those that it
-    /// held back.
+    /// Submits or fails a proposal whose approval has finished. Then continues with the proposals
+    /// that were queued behind it.
     pub(super) fn handle_approved(&mut self, queued: QueuedProposal, result: Result<(), Problem>) {
         let id = queued.proposal.conversation;
         match result {
@@ -130,7 +137,8 @@ impl Driver {
         let slot = proposal.conversation.slot();
         let submitted_at = Instant::now();
         let routed = self.context.pipeline.submit(&self.proposal_order, proposal);
-        // Binary clients get the status separately from the acknowledgement.
+        // Only a JSON acknowledgement includes the message's status, which is what the router is
+        // needed for. Binary clients get the status separately from the acknowledgement.
         let router = (!self.binary).then(|| self.context.router.clone());
         self.outcomes.push(PendingProposal {
             ticket,
@@ -142,8 +150,11 @@ impl Driver {
         });
     }
 
-    /// Handles the result of an admitted proposal. `latency` is the time since it was submitted, if
-    /// it was. It excludes the approval, because a slow hook does not mean that the node is overloaded.
+    /// Handles the result of an admitted proposal.
+    ///
+    /// `latency` is the time since the proposal was submitted, or `None` if it never was. It
+    /// excludes the time for the approval, because a slow before-send hook does not mean that the
+    /// node is overloaded.
     pub(super) fn handle_outcome(
         &mut self,
         ticket: Ticket,
@@ -175,7 +186,7 @@ impl Driver {
             let now_us = self.context.clock.now_us();
             record_stored(&self.context.trace, id, now - since, now_us);
             // If another node is the leader, the outcome arrives before this node has applied the
-            // message.
+            // message. The message's hint is then still to come, and can be suppressed.
             if self.session.try_skip_hint(conversation, seq)
                 && let Some(mailbox) = &self.mailbox
             {

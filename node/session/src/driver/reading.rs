@@ -1,10 +1,12 @@
 //! Executes the session's reads, and keeps track of the shards that cannot be read.
 //!
-//! The driver awaits each read before it takes the next hint, so no result overtakes a removal.
+//! The driver awaits each read before it takes the next hint. So if the user is removed from a
+//! conversation during a read, the session handles the result of the read before the hint about the
+//! removal, and never after it.
 //!
 //! If a read fails or takes too long, its shard counts as unavailable: further reads of it are
 //! skipped, and no resume token is issued. Once the shard answers again, the skipped slots are
-//! reloaded like those whose events were missed.
+//! reloaded, in the same way as slots whose events were missed.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,13 +27,14 @@ use crate::reads::positions::{ReadChannelPositions, read_position};
 use crate::reads::{ReadChanges, ReadMessages, ReadWatermarks, is_permanent};
 use crate::setup;
 
-/// For each unavailable shard, the slot after its last one, and the lowest slot that was not read.
+/// The shards that are unavailable. Maps the exclusive end of each shard's slot range to its lowest
+/// slot that could not be read.
 #[derive(Default)]
 pub(super) struct UnavailableShards(BTreeMap<u16, u16>);
 
 impl Driver {
-    /// Awaits `read`, which reads the shard of `slot`. Returns `None` if that is unavailable, or if
-    /// the session has failed.
+    /// Awaits `read`, which reads the shard of `slot`. Returns `None` if that shard is unavailable,
+    /// or if the session has failed.
     pub(super) async fn read<T>(
         &mut self,
         slot: u16,
@@ -43,7 +46,7 @@ impl Driver {
                 Ok(Ok(output)) => return Some(output),
                 Ok(Err(problem)) if is_permanent(&problem) => {
                     self.session.fail(problem, CloseReason::Internal);
-                    // The close must not wait for another event.
+                    // Yield, so that the connection is closed without waiting for another event.
                     self.should_yield = true;
                     return None;
                 }
@@ -71,7 +74,7 @@ impl Driver {
             Entry::Vacant(entry) => {
                 entry.insert(slot);
                 metrics::counter!("synod_session_reads_postponed_total").increment(1);
-                // Some reads, and the reload, also need the user's shard.
+                // Wait for the user's own shard too, because some reads and the reload need it.
                 let slots = [slot, identity.user.slot()];
                 let readable = setup::wait_until_readable(Arc::clone(&self.context), slots);
                 self.background.push(readable.map(move |()| Completion::Readable(end)).boxed());
@@ -79,7 +82,8 @@ impl Driver {
         }
     }
 
-    /// Continues with the conversations of the shard that ends before slot `end`.
+    /// Resumes delivery for the conversations of a shard that can be read again. `end` is the
+    /// exclusive end of its slot range.
     pub(super) fn handle_readable(&mut self, end: u16) {
         let start = self.unavailable.as_mut().and_then(|shards| shards.0.remove(&end));
         self.unavailable.take_if(|shards| shards.0.is_empty());
@@ -101,7 +105,8 @@ impl Driver {
             Some(page) => self.session.handle_page(id, page),
             None => self.session.handle_unavailable(id),
         }
-        // The page carries statuses, so it must be encoded before the driver reads any later ones.
+        // The page includes delivery statuses. Encode it now, so that it reaches the client before
+        // any newer statuses that the driver reads later.
         if let Some(output) = self.session.poll_output() {
             if planted::bug(planted::Bug::RemovalOvertakesRead) {
                 self.drain_mailbox();
@@ -135,8 +140,8 @@ impl Driver {
         }
     }
 
-    /// Subscribes to `channels`, and then reads the membership and head of each. A subscription
-    /// stays only if the read has found the user to be a member.
+    /// Subscribes to `channels`, and then reads the membership and head of each. A subscription is
+    /// kept only if the read finds that the user is a member.
     pub(super) async fn check_channels(&mut self, channels: BTreeSet<ConversationId>) {
         let (Some(identity), Some(mailbox)) = (self.identity.clone(), &self.mailbox) else {
             return;

@@ -1,7 +1,8 @@
 //! Futures for the rare node-wide signals that a connection waits for.
 //!
-//! They live among the driver's background futures, which are polled only when woken. As branches
-//! of its `select!`, they would be registered again for every frame.
+//! The driver keeps them among its background futures, which are polled only when they are woken.
+//! If they were branches of the driver's `select!`, their wakers would be registered again for
+//! every frame.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
 //! Reads the delivery statuses that a JSON client is sent.
 //!
-//! A binary status frame carries absolute watermarks (how far all members have received and read). JSON
-//! has one item for each message whose status changed, so missed updates are recovered from the
-//! shard's record of recent changes. If that is incomplete, the client gets the current status of a
+//! A binary status frame carries absolute watermarks (how far all members have received and read),
+//! so one frame makes up for any that were missed. The JSON protocol instead has one item for each
+//! message whose status changed. Missed updates must therefore be recovered from the shard's record
+//! of recent changes. If that record is incomplete, the client gets the current status of a
 //! [selection](crate::status_resend) of its messages.
 
 use std::collections::HashMap;
@@ -26,19 +27,21 @@ use crate::reads::{OwnMessages, ReadOwnMessages, read_sender_view};
 use crate::send::acknowledged_status;
 use crate::status_resend::{self, NewestConfirmed, ReadMissedStatus, StatusChanges};
 
-/// The cost of reading a conversation and its members, counted in messages.
+/// The cost of reading a conversation and its members, expressed as the number of message reads
+/// that cost as much.
 const CONVERSATION_READ_COST: usize = 8;
 
 /// Conversations in which the connection got no hint for some status updates.
 #[derive(Default)]
 pub(super) struct MissedStatus {
-    /// Most recent first.
+    /// The conversations, with the most recently active one first.
     conversations: Vec<ConversationId>,
     confirmed: NewestConfirmed,
 }
 
 impl Driver {
-    /// Schedules [`Self::recover_missed_status`], which runs before the next action.
+    /// Records that status updates may have been missed in `conversations`. This schedules
+    /// [`Self::recover_missed_status`], which runs before the next action.
     pub(super) fn note_missed_status(
         &mut self,
         conversations: Vec<ConversationId>,
@@ -78,7 +81,8 @@ impl Driver {
                 continue;
             };
             missed.extend((!affected.is_empty()).then_some((id, affected)));
-            // The record may be incomplete, for example after the replica installed a snapshot.
+            // If the shard's record of recent changes is incomplete, for example because the
+            // replica has installed a snapshot, fall back to reporting a selection of the messages.
             untracked.extend((!is_tracked).then(|| (id, self.session.last_seq(id))));
         }
         missed.extend(status_resend::messages_to_report(untracked.into_iter(), confirmed));
@@ -87,8 +91,8 @@ impl Driver {
         }
     }
 
-    /// Encodes the acknowledgements that wait for a status and, `with_updates`, as many status
-    /// updates as one iteration's budget allows.
+    /// Encodes the acknowledgements that wait for a status. If `with_updates` is set, also encodes
+    /// as many status updates as one iteration's budget allows.
     pub(super) async fn encode_statuses(&mut self, with_updates: bool) {
         let shards = self.context.shards.clone();
         self.encode_acks(&shards).await;
@@ -113,8 +117,12 @@ impl Driver {
         }
     }
 
-    /// An acknowledgement whose status cannot be read becomes `unknown_outcome`, because an older
-    /// status might be behind one that the client has seen. The client sends the message again.
+    /// Reads the current statuses for the acknowledgements that are waiting for one, and encodes
+    /// those acknowledgements.
+    ///
+    /// If a status cannot be read, the acknowledgement becomes `unknown_outcome` and the client
+    /// sends the message again. The older status that the session knows is not used instead,
+    /// because the client may already have seen a later one.
     async fn encode_acks(&mut self, shards: &Shards) {
         let Some(codec) = self.codec.as_json() else { return };
         let mut reads = Vec::new();
@@ -134,8 +142,8 @@ impl Driver {
     }
 }
 
-/// Reads at most `limit` of the newest messages that `update` affects. Also returns the affected
-/// messages that remain.
+/// Reads at most `limit` of the newest messages that `update` affects. Also returns the seq ranges
+/// of the affected messages that are still to be read.
 async fn read_newest(
     shards: &Shards,
     update: &StatusUpdate,
@@ -147,7 +155,8 @@ async fn read_newest(
     let mut own = shards.query(ReadOwnMessages { id, user, after, up_to, limit }).await?;
     let mut remaining = update.affected.clone();
     remaining.truncate(own.stopped_at.map_or(after, |oldest| Seq(oldest.0.saturating_sub(1))));
-    // The rest of a long range is skipped for a user who never sent a message.
+    // None of the messages just read is the user's. Check whether the user has ever sent a message
+    // in this conversation. If not, there is no status to report, so skip the rest of the range.
     if own.messages.is_empty() && own.stopped_at.is_some() && !remaining.is_empty() {
         own.view = read_sender_view(shards, id, &update.user).await?;
         if own.view.is_none() {

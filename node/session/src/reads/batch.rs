@@ -21,9 +21,11 @@ use store::StoreError;
 use super::is_permanent;
 use crate::SessionContext;
 
-/// How long a session waits for one read. After a linearizable one it reads any replica, so that a
-/// client in a minority partition still gets what is there. After that it treats the shard as
-/// unavailable.
+/// How long a session waits for one read.
+///
+/// If a linearizable read times out, the session reads from any replica, so that a client in a
+/// minority partition still gets the data that is available there. If that read times out too, the
+/// session treats the shard as unavailable.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most conversations in one request.
 const BATCH_MAX: usize = 512;
@@ -34,7 +36,7 @@ pub(crate) trait ConversationRead:
 {
     /// Identifies the request on the wire.
     const NAME: &'static str;
-    /// What differs between the conversations.
+    /// The part of the read's input that is specific to each conversation.
     type Input: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
@@ -47,7 +49,11 @@ pub(crate) trait ConversationRead:
     ) -> Result<Self::Output, StoreError>;
 }
 
-/// Reads the first of `conversations` that are in one shard. A split may have moved the others.
+/// A request that runs the read for `conversations` from the start of the list, for as long as they
+/// are in the same shard.
+///
+/// The remaining conversations are left unread. They exist if a split has moved them to another
+/// shard.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 struct ConversationBatch<R: ConversationRead> {
@@ -160,8 +166,10 @@ async fn read_shard<R: ConversationRead>(
     Ok(result)
 }
 
-/// Like [`Shards::call`](shard::read::query::Shards::call), within [`READ_TIMEOUT`]. If a
-/// linearizable read fails, lowers `recency` and tries again.
+/// Like [`Shards::call`](shard::read::query::Shards::call), but with a time limit of
+/// [`READ_TIMEOUT`].
+///
+/// If a linearizable read fails, this changes `recency` to a weaker guarantee and tries again.
 pub(super) async fn call<R: ShardRequest, F>(
     context: &SessionContext,
     recency: &mut Recency,

@@ -1,8 +1,16 @@
-//! Finds the conversations that a new connection must look at (`docs/design/inbox.md`).
+//! Finds the conversations that a new connection must check for anything to deliver
+//! (`docs/design/inbox.md`).
 //!
-//! Of a short list, these are all. Of a long one, they are the live entries, the dormant entries
-//! in which the device is behind, and those whose statuses the client may have missed. In any other, the
-//! device has everything, and the connection learns of it from its first hint.
+//! If the user's conversation list is short, the connection checks all of it. If the list is long,
+//! it checks only three kinds of entry:
+//!
+//! * Live entries, whose state must be read from the conversation's shard.
+//! * Dormant entries, which hold a summary of an idle conversation, if the device is behind in that
+//!   conversation.
+//! * Entries in which the client may have missed status updates.
+//!
+//! In every other conversation, the device already has everything. The connection starts to track
+//! such a conversation when its first hint arrives.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +35,7 @@ use crate::setup::RECENT_CONVERSATIONS_MAX;
 
 /// The most conversations that one request takes from each index of the list.
 const PAGE_ENTRIES: usize = 4096;
-/// The changes of the list that are read at a time in search of a resume token's position.
+/// How many changes of the list are read at a time when searching for a resume token's position.
 const CHANGES_PER_STEP: usize = 64;
 
 pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
@@ -35,18 +43,20 @@ pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
     server.register_with(move |read: ReadList, shard| ready(read.answer(&shard, &recent)));
 }
 
-/// What the user's shard says about the conversations of one device.
+/// The conversations that one device's connection must check, as read from the user's shard.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ConversationList {
     pub(crate) conversations: BTreeMap<ConversationId, Candidate>,
     pub(crate) signed_in_at: Timestamp,
-    /// Whether there is a resume token and the shard knows everything that has changed since.
+    /// Whether the client has a resume token, and the shard still knows everything that has changed
+    /// since that token was issued.
     pub(crate) is_tracked: bool,
     /// Whether `conversations` has the whole list.
     pub(crate) is_whole_list: bool,
-    /// Whether the device has confirmed a change in a conversation whose entry has had a summary.
+    /// Whether the device had confirmed a change in some conversation when a summary of that
+    /// conversation was stored in the user's list.
     pub(crate) confirms_changes: bool,
-    /// Where the device's backlog continues.
+    /// The cursor of the next page of the device's backlog, if there is one.
     more: Option<BacklogCursor>,
     /// Whether the read of the user's shard was linearizable.
     #[serde(skip)]
@@ -59,9 +69,10 @@ pub(crate) struct ConversationList {
 /// A conversation that the connection must look at.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Candidate {
-    /// The result of [`Device::start_seq`].
+    /// The seq after which the device starts in this conversation, as returned by
+    /// [`Device::start_seq`].
     pub(crate) start: Seq,
-    /// Whether its entry may have changed after the resume token.
+    /// Whether the conversation's list entry may have changed since the resume token was issued.
     pub(crate) may_be_new: bool,
 }
 
@@ -72,7 +83,7 @@ struct BacklogCursor {
     undelivered: Option<SortKey>,
 }
 
-/// Reads a [`ConversationList`]. See [`live_entries`] for `active`.
+/// A query that reads a [`ConversationList`]. The field `active` is explained at [`live_entries`].
 #[derive(Serialize, Deserialize)]
 struct ReadList {
     identity: Identity,
@@ -118,7 +129,9 @@ impl ReadList {
             list.more = self.find_backlog(shard, device.as_ref(), &mut others)?;
             list.is_tracked = list.is_tracked
                 && self.find_changed(shard, |id| has_changed(id) == Some(true), &mut others)?;
-            // A resumed connection is sent only the statuses that have changed.
+            // A connection that resumes from a token is sent only the statuses that have changed.
+            // Any other connection is sent the status of the most recently active conversations, so
+            // add those.
             if !list.is_tracked {
                 self.find_recent(shard, &mut others)?;
             }
@@ -141,8 +154,8 @@ impl ReadList {
         Ok(Some(list))
     }
 
-    /// Adds a page of the dormant entries in whose conversations the device may lack something. Returns the
-    /// cursor of the next page.
+    /// Adds one page of the dormant entries in whose conversations the device may have missed
+    /// something. Returns the cursor of the next page.
     fn find_backlog(
         &self,
         shard: &LocalShard,
@@ -152,7 +165,10 @@ impl ReadList {
         let user = &self.identity.user;
         let behind =
             shard.device_backlog(user, self.identity.device, self.backlog.behind, PAGE_ENTRIES)?;
-        // No summary from before its sign-in knows of the device.
+        // The device's own backlog index does not cover list summaries that were written before the
+        // device signed in, because they do not mention the device. If it was the user's only
+        // device when it signed in, it starts where the earlier devices stopped receiving, so also
+        // read the list's index of undelivered entries.
         let is_only_device =
             device.and_then(|it| it.list_start.as_ref()).is_some_and(|start| start.is_only_device);
         let undelivered = if is_only_device {
@@ -174,7 +190,8 @@ impl ReadList {
         Ok(has_more.then_some(next))
     }
 
-    /// Adds the most recently active conversations, whose status a new connection is sent.
+    /// Adds the most recently active conversations, because a new connection is sent the delivery
+    /// status of those.
     fn find_recent(
         &self,
         shard: &LocalShard,
@@ -193,8 +210,8 @@ impl ReadList {
         Ok(())
     }
 
-    /// Adds the entries that have changed after the resume token, which are the list's latest changes.
-    /// Returns `false` if there are too many.
+    /// Adds the entries that have changed since the resume token was issued, by going through the
+    /// list's changes from the latest one backwards. Returns `false` if there are too many.
     fn find_changed(
         &self,
         shard: &LocalShard,
@@ -221,8 +238,10 @@ impl ReadList {
     }
 }
 
-/// Reads the conversations that a connection must look at, at `wanted` if possible. `since` has the
-/// indexes of a resume token, and `required` the conversations that it names.
+/// Reads the conversations that a connection must check, with the recency `wanted` if possible.
+///
+/// If the client has a resume token, `since` has the token's indexes, and `required` has the
+/// conversations that the token names.
 ///
 /// # Errors
 /// If no replica of the user's shard can be read.

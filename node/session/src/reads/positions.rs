@@ -89,12 +89,13 @@ impl ConversationRead for ReadLastSeqs {
     }
 }
 
-/// Reads a device's position in a conversation, unless that has not changed after `since`.
+/// Reads a device's position in a conversation, unless the conversation has not changed after
+/// `since`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadPositions {
     pub(crate) identity: Identity,
     pub(crate) since: Option<Arc<AppliedIndexes>>,
-    /// Whether the position in a channel is needed even if that has not changed.
+    /// Whether the position in a channel is needed even if the channel has not changed.
     pub(crate) with_channels: bool,
 }
 
@@ -103,7 +104,7 @@ pub(crate) struct ReadPositions {
 pub(crate) struct PositionRequest {
     /// Whether the position is needed even if the conversation has not changed.
     pub(crate) is_required: bool,
-    /// Where the device starts.
+    /// The point in the conversation from which this device is sent messages.
     pub(crate) start: DeviceStart,
     /// See [`DevicePosition::skip_own_until`].
     pub(crate) skip_own_until: Seq,
@@ -112,9 +113,11 @@ pub(crate) struct PositionRequest {
 /// The output of [`ReadPositions`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PositionResponse {
-    /// With the time of the last activity. `None` if unchanged, or if the user is not a member.
+    /// The position and the time of the last activity. `None` if the conversation is unchanged, or
+    /// if the user is not a member.
     pub(crate) position: Option<(DevicePosition, Timestamp)>,
-    /// Whether the shard knows if the conversation has changed.
+    /// Whether the shard's record of recent changes reaches back far enough to tell whether the
+    /// conversation has changed.
     pub(crate) is_tracked: bool,
 }
 
@@ -181,8 +184,8 @@ impl ConversationRead for ReadChannelPositions {
 
 /// Reads the device's position in one conversation. Returns `None` if the user is not a member.
 ///
-/// A connection that `has_position` already knows where the device starts, which saves the read of
-/// the user's shard.
+/// If `has_position` is set, the connection already tracks the conversation and knows where the
+/// device starts in it. The user's shard then need not be read.
 ///
 /// # Errors
 /// If a shard cannot be read.
@@ -200,7 +203,7 @@ pub(crate) async fn read_position(
     shards.query(ReadPosition { identity, id, start }).await
 }
 
-/// Reads where a device starts in one conversation.
+/// A query that reads the point from which a device is sent the messages of one conversation.
 #[derive(Serialize, Deserialize)]
 struct ReadStart {
     identity: Identity,
@@ -265,8 +268,8 @@ fn position(
     } else {
         first_missing_change(replica, id, &head, &member, &cursor, start)?
     };
-    // A device starts after its confirmed cursor, after the messages that existed when it signed
-    // in, and after the imported ones.
+    // Delivery to the device starts after the latest of three points: its confirmed cursor, the
+    // last message that existed when it signed in, and the last imported message.
     let received = cursor.delivered.max(start).max(head.imported);
     let received =
         if planted::bug(planted::Bug::OfflineMessagesSkipped) { head.last_seq } else { received };
@@ -289,9 +292,12 @@ fn position(
 
 /// Returns the first change that the device does not have.
 ///
-/// That is the one after the last it confirmed, but not before the change that added the member. A
-/// device that has confirmed none also skips the changes made before `start`, the last message at
-/// its sign-in. Nothing is read if the conversation has no such changes.
+/// That is the change after the last one that the device confirmed, but not earlier than the change
+/// that added the member.
+///
+/// A device that has never confirmed a change also skips the changes that were made before the
+/// message `start`, which was the last message when the device signed in. Finding those needs reads
+/// from the replica, which are skipped if the conversation can have no such changes.
 fn first_missing_change(
     replica: &ShardReader,
     id: ConversationId,
@@ -304,7 +310,8 @@ fn first_missing_change(
     if cursor.changes > ChangeNumber(0) || start == Seq(0) || next > head.last_change {
         return Ok(next);
     }
-    // Changes are ordered by the seq that they follow, so a binary search finds the first.
+    // Each change records the seq of the message that it follows, and these seqs never decrease. So
+    // a binary search finds the first change that was not made before `start`.
     let mut end = head.last_change.next();
     while next < end {
         let middle = ChangeNumber(next.0 + (end.0 - next.0) / 2);
@@ -318,11 +325,13 @@ fn first_missing_change(
     Ok(next)
 }
 
-/// Returns the first seq, from `position.next` on, that is not in an unbroken run of the device's
-/// own messages.
+/// Skips the consecutive messages from this device that start at `position.next`, and returns the
+/// first seq after them.
 ///
-/// Within such a run `seq - order`, the number of earlier messages from others, is constant. A
-/// binary search therefore finds its end without reading it all, however long it is.
+/// A message's `order` counts the messages from its device. So for a message of this device,
+/// `seq - order` is the number of earlier messages from other senders, and it stays the same as
+/// long as no other sender's message comes in between. A binary search on that value finds the end
+/// of the run without reading all of it, however long it is.
 fn skip_own_messages(
     replica: &ShardReader,
     device: DeviceId,

@@ -1,7 +1,10 @@
-//! Calls the application's before-send hook, which allows or rejects what a user shows to others.
+//! Calls the application's before-send hook, which allows or rejects content before other users can
+//! see it.
 //!
-//! The node that received the request makes the call, before proposing, so the state machines know
-//! nothing of it. See `docs/reference/before-send-hook.md`.
+//! The node that received the request calls the hook before it proposes the command, so the state
+//! machines know nothing of the hook. If the hook cannot be asked, it either *fails open*, which
+//! allows the content, or *fails closed*, which refuses it. See
+//! `docs/reference/before-send-hook.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +32,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Proposal;
 
-/// Most concurrent calls of one node. Each may need a connection of its own.
+/// Maximum number of concurrent hook calls on one node. Each call may need its own connection.
 const CALLS_MAX: usize = 256;
 /// Longest reason that is passed on to the sender, in characters.
 const REASON_CHARS_MAX: usize = 256;
@@ -68,15 +71,17 @@ impl HookClient {
         self.config.borrow().as_ref()?.before_send_hook.clone()
     }
 
-    /// Asks the hook, if one is set, about a request of `user`. Every call passes through here.
+    /// Asks the hook, if one is set, whether to allow a request of `user`. All hook calls go
+    /// through this function.
     ///
     /// # Errors
-    /// `message_rejected` with the hook's reason, `unavailable` if it fails closed, or as for
-    /// [`FairPool::acquire`].
+    /// `message_rejected` with the hook's reason, `unavailable` if the call fails and the hook is
+    /// set to fail closed, or as for [`FairPool::acquire`].
     pub(super) async fn call(&self, user: &UserId, call: &HookCall) -> Result<(), Problem> {
         let Some(hook) = self.current() else { return Ok(()) };
         let limit = Duration::from_millis(hook.timeout_ms);
-        // This never fails open: a flood would then be a way around the hook.
+        // If no permit is available, refuse the request even if the hook is set to fail open.
+        // Otherwise a sender could bypass the hook by flooding it.
         let _permit = self.calls.acquire(user, limit).await.inspect_err(|_| count("overloaded"))?;
         match self.request(&hook, call).await {
             Ok(HookVerdict { allow: true, .. }) => {
@@ -104,14 +109,16 @@ impl HookClient {
         // The id is a hash of the body, so the hook sees the same id when a client retries.
         let id = format!("msg_{}", hex::encode(digest(&SHA256, body.as_bytes())));
         let request = signed_request(&hook.url, &hook.secret, id, self.clock.now(), body);
-        // A task of its own: a sender can keep its session from being polled, and must not be able to
-        // cause a timeout that way, which may fail open.
+        // Run the request in its own task, so that it makes progress even if the session is not
+        // polled. A sender can keep its own session from being polled. It could otherwise use that
+        // to force a timeout, which would bypass a hook that fails open.
         let sending =
             timeout(Duration::from_millis(hook.timeout_ms), self.http.send_pooled(request));
         let response = join_or_unwind(AbortOnDropHandle::new(tokio::spawn(sending))).await;
         let response = response.map_err(|_| "no answer within the timeout".to_owned())?;
         let response = response.map_err(|error| error.to_string())?;
-        // The sender chooses the size, so failing open would be a way around the hook.
+        // Treat "payload too large" as a rejection. The sender chooses the size, so failing open
+        // would let them bypass the hook.
         if response.status == 413 {
             let reason = "this is too large for the application to check; shorten it".to_owned();
             return Ok(HookVerdict { allow: false, reason: Some(reason) });
@@ -123,10 +130,12 @@ impl HookClient {
     }
 }
 
-/// Reads the body of a 2xx answer.
+/// Parses the body of a 2xx answer.
 ///
-/// A hook may quote the sender in its reason. The sender can then make the answer too long to be read
-/// whole, or invalid JSON, so neither may fail open. For the same reason, the error quotes nothing.
+/// A hook may quote the sender's text in its reason, so the sender has some control over the
+/// answer. The sender could make it too long to be read completely, or make it invalid JSON.
+/// Neither case may count as a failed call, because that would bypass a hook that fails open. Since
+/// the body may contain the sender's text, the returned error does not quote it.
 fn parse_verdict(body: &[u8]) -> Result<HookVerdict, String> {
     #[derive(serde::Deserialize)]
     struct WithoutReason {
@@ -152,8 +161,8 @@ pub(super) fn author(proposal: &Proposal) -> Option<(&UserId, Permissions)> {
     match &proposal.command {
         Command::Send(SendMessage { sender, body, .. }) => {
             let required = Permissions::to_send(body);
-            // A mere change of keys needs no permission, and has no content. Whether a notice of the
-            // backend needs one is left to the shard.
+            // A message that only changes keys needs no permission and has no content. For a system
+            // message from the backend, the shard decides whether a permission is needed.
             (required != Permissions::NONE)
                 .then_some((sender, if body.system { Permissions::NONE } else { required }))
         }
@@ -166,7 +175,8 @@ pub(super) fn author(proposal: &Proposal) -> Option<(&UserId, Permissions)> {
     }
 }
 
-/// Describes a proposal that has an [`author`]. `files` are the assets that it refers to.
+/// Builds the hook call for a proposal that has an [`author`]. `files` are the assets that the
+/// proposal refers to.
 pub(super) fn describe(
     proposal: &Proposal,
     author: &UserId,
@@ -226,8 +236,8 @@ pub(super) fn describe(
     }
 }
 
-/// Describes a command for group `id`, whose head is `head` if it exists. Returns `None` if the
-/// command shows no text to anyone.
+/// Builds the hook call for a command to group `id`. `head` is the group's head, if the group
+/// exists. Returns `None` if the command contains no text that anyone would see.
 pub(super) fn describe_group(
     caller: &Identity,
     id: ConversationId,
@@ -269,7 +279,7 @@ pub(super) fn describe_group(
     })
 }
 
-/// Describes a new display name or avatar. Returns `None` if `command` sets neither.
+/// Builds the hook call for a new display name or avatar. Returns `None` if `command` sets neither.
 pub(super) fn describe_profile(caller: &Identity, command: &UserCommand) -> Option<HookCall> {
     let (text, avatar) = match command {
         UserCommand::SetProfile { display_name: name } if !name.is_empty() => (name.as_str(), None),
@@ -281,7 +291,7 @@ pub(super) fn describe_profile(caller: &Identity, command: &UserCommand) -> Opti
     Some(HookCall::UpdateUser(HookMessage { avatar, ..text_by(&caller.user, caller.device, text) }))
 }
 
-/// The fields that every call has.
+/// Builds a `HookMessage` with only the fields that every hook call has.
 fn text_by(author: &UserId, device: DeviceId, text: &str) -> HookMessage {
     HookMessage {
         sender_id: author.into(),

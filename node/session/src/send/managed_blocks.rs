@@ -1,10 +1,10 @@
-//! Applies blocks to managed groups of two.
+//! Applies a block between two users to the managed groups that have only these two members.
 //!
-//! A marketplace makes a group for each listing that a buyer asks about. If the seller blocks the buyer,
-//! those groups must fall silent like their direct conversation. But a block is stored with that direct
-//! conversation, in another shard, so the group's state machine cannot see it. The node that receives a
-//! message reads the block instead. The read is linearizable, so a block that has been acknowledged stops
-//! every later message.
+//! Suppose that a marketplace creates a group for each listing that a buyer asks about. If the
+//! seller blocks the buyer, the buyer must be blocked in those groups too, as in the pair's direct
+//! conversation. But a block is stored with that direct conversation, in another shard, so the
+//! group's state machine cannot see it. The node that receives a message reads the block instead.
+//! The read is linearizable, so a block that has been acknowledged stops every later message.
 
 use chat::{ConversationHead, ConversationId, UserId};
 use cluster_config::FeatureLevel;
@@ -18,8 +18,10 @@ use super::SendPipeline;
 /// The most entries in [`UnmanagedConversations`]. Each takes about 60 bytes.
 const REMEMBERED_MAX: usize = 65_536;
 
-/// A cache of conversations that are not managed, so that their messages need no read. A conversation
-/// never becomes managed later, so an entry is never out of date.
+/// A cache of the conversations that are not managed groups, so that their messages need no check
+/// for a block.
+///
+/// A conversation never becomes managed later, so an entry is never out of date.
 pub struct UnmanagedConversations(Mutex<LruCache<ConversationId, ()>>);
 
 impl Default for UnmanagedConversations {
@@ -39,8 +41,10 @@ impl UnmanagedConversations {
 }
 
 impl SendPipeline {
-    /// Returns false if conversation `id` is certainly not a managed group. It never waits, so it returns
-    /// true if this node has no replica that could tell.
+    /// Returns `false` if conversation `id` is certainly not a managed group.
+    ///
+    /// This function never waits for another node. If the conversation is not cached and this node
+    /// has no replica of it, the result is `true`.
     pub(super) fn may_be_managed(&self, id: ConversationId) -> bool {
         if self.unmanaged.0.lock().get(&id).is_some() || self.policies.level() < FeatureLevel::THIRD
         {
@@ -54,7 +58,8 @@ impl SendPipeline {
         !is_unmanaged
     }
 
-    /// Refuses the member `user` if `head` is that of a managed group of two, and the other has blocked them.
+    /// Refuses `user` if the conversation is a managed group with two members, and the other member
+    /// has blocked `user`. `head` is the conversation's head.
     ///
     /// # Errors
     /// `blocked`, or an error that prevented the check.
@@ -71,7 +76,8 @@ impl SendPipeline {
         self.check_not_blocked_by_peer(id, user).await
     }
 
-    /// Like [`check_not_blocked_in_group`](Self::check_not_blocked_in_group), without a head at hand.
+    /// Like [`check_not_blocked_in_group`](Self::check_not_blocked_in_group), for a caller that has
+    /// not read the conversation's head.
     pub(super) async fn check_not_blocked_by_peer(
         &self,
         id: ConversationId,

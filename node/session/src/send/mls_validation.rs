@@ -1,8 +1,9 @@
-//! Structural validation of MLS handshakes (RFC 9420), before they are proposed.
+//! Validates the structure of MLS handshake messages (RFC 9420) before they are proposed.
 //!
 //! The check runs on the receiving node and not in the state machine, so replicas never depend on
-//! the behaviour of the MLS library. It verifies no signature: members do that, and reset the group
-//! after an invalid handshake (decision 55). The limits of [`proto::mls`] come first.
+//! the behaviour of the MLS library. It does not verify signatures. The members' clients do that,
+//! and they reset the group after an invalid handshake (decision 55). The limits in [`proto::mls`]
+//! are checked before the library decodes anything.
 
 use chat::{ConversationId, EncryptedPayload, Epoch, mls_base_epoch};
 use openmls::messages::group_info::VerifiableGroupInfo;
@@ -14,8 +15,8 @@ use proto::{Problem, ProblemCode};
 /// The ciphersuite of all clients (`docs/reference/protocol.md`).
 const SUITE: Ciphersuite = Ciphersuite::MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519;
 
-/// Checks that a handshake is well-formed and belongs to `conversation` and to the epoch that it
-/// names. Application messages pass.
+/// Checks that a handshake is well-formed, and belongs to `conversation` and to the epoch that it
+/// names. An application message is not a handshake, and is always accepted.
 ///
 /// # Errors
 /// `invalid_request`, with the malformed part as the field.
@@ -62,7 +63,8 @@ fn validate_group_info(
     Ok(info)
 }
 
-/// The commit must lead to `info`. A new group has no member who could process one.
+/// Checks that the commit leads to the group and epoch of `info`. For a new group the commit must
+/// be empty, because there is no member who could process it.
 fn validate_commit(info: &VerifiableGroupInfo, bytes: &[u8]) -> Result<(), &'static str> {
     if info.epoch().as_u64() == 1 {
         return if bytes.is_empty() { Ok(()) } else { Err("must be empty for a new group") };
@@ -99,7 +101,7 @@ mod tests {
         let anna = UserId::parse("anna").expect("valid");
         let id = ConversationId::direct(&anna, &UserId::parse("ben").expect("valid"));
         let validate = |unmerged: u8| {
-            // Keys, hashes and signatures are empty.
+            // Build an encoded `GroupInfo` by hand, leaving all keys, hashes and signatures empty.
             let context = [&[0, 1, 0, 1, 16][..], id.as_bytes(), &1_u64.to_be_bytes(), &[0; 3]];
             let leaf = [1, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 2, 0, 0];
             let parent = [1, 2, 0, 0, 4, 0, 0, 0, unmerged];

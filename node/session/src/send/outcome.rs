@@ -19,8 +19,8 @@ use super::queries::ReadStatus;
 
 /// How long the response to a duplicate waits for a read barrier.
 const DUPLICATE_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// Retry delay suggested after a stale grant. By then this node has seen the conversation's new
-/// grant epoch.
+/// The retry delay that is suggested when a message is refused because the grant for its
+/// attachments is stale. By then, this node has seen the conversation's new grant epoch.
 const STALE_GRANT_RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Why a command has no outcome.
@@ -61,15 +61,20 @@ pub fn commit_or_problem(result: Result<Outcome, ProposalError>) -> Result<Commi
     }
 }
 
-/// A retryable problem: the message is valid, but its conversation's grant epoch was raised while it was
-/// in flight, because a grant was being revoked.
+/// Returns the retryable problem for a message whose grant for its attachments is stale.
+///
+/// The message itself is valid. But while it was in flight, the conversation's grant epoch was
+/// raised because a grant was being revoked.
 fn stale_grant_problem() -> Problem {
     let detail = "the attachments must be granted again: resend the message";
     Problem::new(ProblemCode::Unavailable, detail).with_retry_after(STALE_GRANT_RETRY_AFTER)
 }
 
-/// Catches up with `slot` before a duplicate is answered with its status: a client that saw the
-/// message as read on another node must not see it as unread here.
+/// Waits for a read barrier on `slot`. Call it before answering a duplicate message with its
+/// status.
+///
+/// The client may have seen the message as read on another node, and must not see it as unread here
+/// because this replica lags.
 ///
 /// # Errors
 /// `Unknown` if that takes too long. The message is stored, and the client retries.
@@ -80,8 +85,11 @@ pub async fn catch_up_for_duplicate(router: &Router, slot: u16) -> Result<(), Ro
     }
 }
 
-/// Returns the status to put in a message's acknowledgement: `known`, advanced by a monotonic read.
-/// That reads several rows, so a new message that no member has received uses `known` as it is.
+/// Returns the status to put in a message's acknowledgement. It is the later of `known` and the
+/// status that a monotonic read of the shard finds.
+///
+/// That read touches several rows. So for a new message that no member has received yet, callers do
+/// not call this function, and use `known` unchanged.
 ///
 /// # Errors
 /// `unknown_outcome` if the read fails. The message is stored, and the client retries.

@@ -1,7 +1,8 @@
-//! Enforces the cluster's policies and the storage quota, before anything is proposed.
+//! Checks a user's command against the cluster's policies and the storage quota before the command
+//! is proposed.
 //!
-//! Both come from the replicated settings, which state machines never read. The application's
-//! backend is exempt from both.
+//! The policies and the quota come from the replicated cluster settings, which state machines never
+//! read. The application's backend is exempt from both checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,13 +28,15 @@ use tokio::time::Instant;
 use super::Proposal;
 use super::queries::{AreBothMembers, HasReacted, ReadOwners};
 
-/// How long a user's usage is estimated from one read. This also bounds the cache, to the users who
-/// wrote through this node in that time.
+/// How long the node keeps estimating a user's storage usage from one read of it. This also limits
+/// the cache's size: it only holds the users who wrote through this node within that time.
 const USAGE_CACHE_TTL: Duration = Duration::from_secs(1);
-/// Most owners whose usage is read to let one without quota step down.
+/// Maximum number of other owners whose storage usage is read when an owner who is over quota wants
+/// to step down.
 const SUCCESSORS_MAX: usize = 8;
 
-/// The usage of recent writers as last read, plus what this node has admitted since.
+/// A cache of the estimated storage usage of users who wrote recently. Each estimate is the usage
+/// that was last read, plus the size of the writes that this node has admitted since.
 #[derive(Default)]
 struct UsageCache {
     cleared_at: Option<Instant>,
@@ -81,7 +84,8 @@ impl Policies {
         if settings.create_group != Policy::Anyone {
             return Err(denied("only the application's backend may create a group; ask it to"));
         }
-        // Users and groups share one namespace, so a user could take the id of a future user.
+        // User ids and group ids share one namespace. By choosing a group id, a user could
+        // therefore take an id that is meant for a future user.
         if chooses_id && !settings.open_registration {
             let detail = "while registration is closed, only an API key may choose a groupId; \
                           omit it, and the server generates one";
@@ -101,10 +105,13 @@ impl Policies {
         self.require_space(&caller.user, self.quota_bytes(caller)).await.map(drop)
     }
 
-    /// Returns whether a user without quota may still manage conversation `id` with `command`: it
-    /// hands over, removes someone, or is in effect already, as a retry is. Repeating such commands
-    /// cannot grow storage without bound. The answer reveals the conversation's state, so
-    /// authorise the user first.
+    /// Returns whether a user who is over quota may still manage conversation `id` with `command`.
+    ///
+    /// They may if the command hands the group over, removes someone, or is already in effect, as
+    /// with a retry. Repeating such commands cannot grow storage without bound.
+    ///
+    /// The result reveals something about the conversation's state, so the caller must authorise
+    /// the user first.
     pub(super) async fn is_quota_exempt(
         &self,
         id: ConversationId,
@@ -143,8 +150,11 @@ impl Policies {
         })
     }
 
-    /// Returns whether everyone who could promote `user` again has quota left to pay for that.
-    /// Otherwise two full accounts could hand a group back and forth for ever.
+    /// Returns whether all owners of the group other than `user` have quota left.
+    ///
+    /// After `user` steps down, any of these owners could promote `user` again, and that promotion
+    /// must be charged to someone who has quota. Without this check, two accounts that are over
+    /// quota could hand a group back and forth forever.
     async fn other_owners_have_space(
         &self,
         id: ConversationId,
@@ -185,8 +195,8 @@ impl Policies {
         }
     }
 
-    /// Returns what a member with `role` may do in a conversation now: their permissions, without what
-    /// the policies forbid and what has been done for good.
+    /// Returns what a member with `role` may do in a conversation now: their permissions, minus the
+    /// actions that the policies forbid and the irreversible ones that have already been taken.
     pub fn capabilities(&self, head: &ConversationHead, role: Role) -> Permissions {
         let settings = self.cluster.settings();
         let mut capabilities = head.permissions(role);
@@ -202,8 +212,10 @@ impl Policies {
         capabilities
     }
 
-    /// Checks a message or change. `new_peer` is the receiver, if it may start a direct conversation.
-    /// Usually reads no row and does not wait.
+    /// Checks a message or a change against the policies and the quota. Usually this reads no row
+    /// and does not wait.
+    ///
+    /// If the message may start a direct conversation, `new_peer` is its receiver.
     ///
     /// # Errors
     /// `policy_denied` or `quota_exceeded`, even for a retry of a stored message.
@@ -237,8 +249,8 @@ impl Policies {
         }
         let cost = ROW_OVERHEAD_BYTES + content as u64;
         let limit = settings.storage_quota_bytes;
-        // Try the cached estimates before reading a row. `profiles` has one only for a user whose
-        // shard is on other nodes.
+        // Try the cached estimates before reading a row. `profiles` has an estimate only for a user
+        // whose shard is on other nodes.
         if self.try_charge_estimate(user, cost, limit)
             || is_backend()
             || self.profiles.charge(user, cost, limit)
@@ -262,8 +274,8 @@ impl Policies {
         estimate.map(|estimate| *estimate = estimate.saturating_add(cost)).is_some()
     }
 
-    /// Returns the user's usage if it is below `limit`. The first read may be stale, so a
-    /// linearizable read confirms the usage before a refusal.
+    /// Returns the user's storage usage, or refuses if it has reached `limit`. The first read may
+    /// be stale, so the usage is read again, linearizably, before the user is refused.
     async fn require_space(&self, user: &UserId, limit: u64) -> Result<u64, Problem> {
         let mut used = self.shards.storage(user).await?.total();
         if used >= limit {
@@ -273,8 +285,11 @@ impl Policies {
         if used < limit { Ok(used) } else { Err(Refusal::QuotaExceeded { limit }.into()) }
     }
 
-    /// Returns whether the proposal removes an existing reaction, which like a deletion is allowed
-    /// over the quota. Removing one that does not exist would only store another change.
+    /// Returns whether the proposal removes an existing reaction. Like a deletion, this is allowed
+    /// for a user who is over quota.
+    ///
+    /// Removing a reaction that does not exist is not exempt, because it would only store another
+    /// change.
     async fn removes_reaction(&self, proposal: &Proposal) -> Result<bool, Problem> {
         let Command::Change(change) = &proposal.command else { return Ok(false) };
         if !matches!(&change.op, MessageOp::React(reaction) if reaction.is_empty()) {
@@ -322,9 +337,11 @@ impl Policies {
         let shared: Vec<ConversationId> = ones.intersection(&others).copied().collect();
         // A conversation list may still name a group that its user has left.
         let read = AreBothMembers { one: one.clone(), other: other.clone() };
-        // The first group usually decides, so the other groups' shards are not needed.
+        // Check the first group on its own. It is usually enough, and the shards of the other
+        // groups then need not be read.
         let (first, rest) = shared.split_at(shared.len().min(1));
-        // A shard that does not answer is an error only if no other has a shared group.
+        // If a shard does not answer, return its error only when none of the other shards finds a
+        // group that both users are in.
         let mut result = Ok(false);
         for groups in [first, rest] {
             for answer in read_each(&self.shards, Recency::Linearizable, &read, groups).await {

@@ -14,7 +14,8 @@ use proto::{Problem, ProblemCode};
 pub struct SubmittedMessage {
     /// The sender that the client specified, if any. It must be the authenticated user.
     pub sender: Option<String>,
-    /// The conversations of the messages that it refers to. All must be its own conversation.
+    /// The conversations of the messages that this message refers to. Each of them must be the
+    /// conversation that this message is sent to.
     pub(crate) referenced: BTreeSet<ConversationId>,
     /// What the client asked to send.
     pub request: SendRequest,
@@ -75,7 +76,7 @@ impl SubmittedMessage {
             predecessor: request.predecessor,
             message_id: request.message_id,
             body: normalize_asset_uris(request.body),
-            // Set once the attachments are granted.
+            // The real epoch is filled in later, once access to the attachments has been granted.
             grant_epoch: GrantEpoch::default(),
         };
         Ok(Proposal { conversation, command: Command::Send(message), new_direct_peer })
@@ -89,8 +90,9 @@ pub struct Proposal {
     pub conversation: ConversationId,
     /// What to propose.
     pub command: Command,
-    /// The other user, if this message may start a direct conversation. The pipeline checks first
-    /// that this is allowed, because the conversation's shard cannot know.
+    /// The other user, if this message may start a direct conversation. The send pipeline checks
+    /// beforehand that the sender may start it, because the conversation's shard cannot decide
+    /// that.
     pub(crate) new_direct_peer: Option<UserId>,
 }
 

@@ -1,4 +1,4 @@
-//! The reads of a conversation's shard that precede or follow a send.
+//! Queries of a conversation's shard that the node runs before or after it sends a message.
 
 use chat::{
     ConversationHead, ConversationId, DeviceId, MessageId, Permission, Permissions, Role, Seq,
@@ -13,7 +13,7 @@ use shard::read::query::{LocalShard, Query, QueryError, QueryServer};
 use shard::state::ShardReader;
 use store::StoreError;
 
-/// Answers these queries for other nodes.
+/// Registers this module's queries with `server`, so that this node answers them for other nodes.
 pub fn register_queries(server: &QueryServer) {
     server.register::<IsStored>();
     server.register::<FindThreadRoot>();
@@ -49,8 +49,8 @@ impl Query for IsStored {
     }
 }
 
-/// Finds the thread that a message joins if it names `thread`. Returns `None` if this replica does not
-/// have that message yet.
+/// Finds the root of the thread that a new message joins when it names the message `thread` as its
+/// thread. Returns `None` if this replica does not have the message `thread` yet.
 #[derive(Serialize, Deserialize)]
 pub(super) struct FindThreadRoot {
     pub(super) id: ConversationId,
@@ -68,7 +68,8 @@ impl Query for FindThreadRoot {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Option<Seq>, QueryError> {
-        /// Only version 0.1 stored threads within threads.
+        /// The most levels of nested threads to follow. Only version 0.1 stored threads within
+        /// threads.
         const DEPTH_MAX: usize = 8;
         if shard.head(self.id)?.is_none_or(|head| head.last_seq < self.thread) {
             return Ok(None);
@@ -80,7 +81,8 @@ impl Query for FindThreadRoot {
         let stored_thread = stored.and_then(|message| message.body.thread);
         let mut root = self.thread;
         for _ in 0..DEPTH_MAX {
-            // A retry must equal what was stored, even if a deletion has erased the way there.
+            // A retry must resolve to the same thread root as the stored attempt, even if a message
+            // on the path to that root has since been deleted.
             if stored_thread == Some(root) {
                 break;
             }
@@ -94,7 +96,7 @@ impl Query for FindThreadRoot {
     }
 }
 
-/// The requirements that version 0.2 knows. Version 0.4 can delete them.
+/// The role requirements that nodes of version 0.2 use. They can be deleted in version 0.4.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 enum RoleRequirement {
     Member,
@@ -102,7 +104,8 @@ enum RoleRequirement {
     Manage,
 }
 
-/// Reads a conversation's head, and refuses a user without the permissions as its shard would.
+/// Reads a conversation's head. If the user lacks the required permissions, the query refuses them
+/// in the same way as the conversation's shard would refuse their command.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Authorize {
     id: ConversationId,

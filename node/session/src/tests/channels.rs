@@ -1,5 +1,5 @@
-//! Tests of delivery in channels, and of its races with removals, lost events and late list
-//! entries.
+//! Tests of message delivery in channels, including races between delivery and the removal of a
+//! member, lost events, and conversation list entries that arrive late.
 
 use chat::{ChangeNumber, Command, GroupId, HistoryVisibility, ListTarget};
 use delivery::resume::ResumeToken;
@@ -64,7 +64,7 @@ impl Channel {
         self.fake.drop_events.store(false, Ordering::Relaxed);
     }
 
-    /// Connects Bob, and skips the head.
+    /// Connects Bob, and discards the initial frames, which include the channel's head.
     async fn connect_bob(&self) -> TestClient {
         let mut client = connect(&self.context, &self.bob).await;
         assert_eq!(received(&mut client).await.len(), 2);
@@ -150,7 +150,7 @@ async fn only_reading_is_proposed_and_the_other_devices_learn_of_it() {
 async fn rejoined_member_gets_a_new_head_and_nothing_from_in_between() {
     let channel = Channel::new();
     let mut client = channel.connect_bob().await;
-    // The session does not run in between.
+    // The session task does not run between the next four steps.
     channel.post("before");
     channel.remove_bob();
     channel.post("secret");
@@ -182,7 +182,7 @@ async fn connected_user_gets_the_posts_that_directly_follow_their_joining() {
     let channel = Channel { fake, context, alice, bob, id };
     let mut client = connect(&channel.context, &channel.bob).await;
     assert_eq!(received(&mut client).await, ["caught up"]);
-    // The session does not run in between.
+    // The session task does not run between the next three steps.
     channel.post("earlier");
     channel.add_bob();
     channel.post("welcome");
@@ -232,7 +232,8 @@ async fn member_removed_during_the_check_gets_no_later_post() {
     let channel = Channel::new();
     let mut client = channel.connect_bob().await;
     channel.fake.remove_during_read(channel.id, &channel.alice, &channel.bob);
-    // Any change of the list entry causes a check.
+    // Any change to the channel's entry in Bob's conversation list makes the session check his
+    // membership.
     channel.remove_list_entry();
     assert_eq!(received(&mut client).await, ["left"]);
 }

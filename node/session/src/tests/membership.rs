@@ -136,8 +136,8 @@ async fn message_becomes_delivered_when_last_missing_member_leaves() {
     assert_eq!((status.delivered, status.read), (1, 0));
 }
 
-/// A connection that missed a hint reads the replica. Rows are read one after another, so a removal
-/// may be applied between two reads.
+/// A connection that missed a hint reads the conversation from the replica. It reads the rows one
+/// after another, so the member's removal may be applied between two of those reads.
 #[tokio::test(start_paused = true)]
 async fn member_removed_during_read_gets_nothing_after_removal() {
     for changes in [false, true] {

@@ -9,15 +9,16 @@ use super::*;
 
 /// The cluster completes one message per millisecond.
 const SERVICE_TIME: Duration = Duration::from_millis(1);
-/// Unanswered messages per client, enough for a queue of two seconds with eight clients.
+/// The most unanswered messages that a client may have. With eight clients, this is enough to queue
+/// two seconds of work.
 const WINDOW: usize = 250;
 
 /// A route that completes commands in order, at a fixed rate.
 struct FixedCapacityRoute {
     fake: Arc<FakeCluster>,
-    /// Added to every command, whatever the load.
+    /// A delay that is added to every command, whatever the load.
     latency: Duration,
-    /// When the last queued command has been served.
+    /// The time at which the route will have finished the last queued command.
     busy_until: Mutex<Instant>,
     /// The most commands that were queued at once.
     longest_queue: AtomicUsize,
@@ -50,13 +51,14 @@ impl RouterBackend for FixedCapacityRoute {
 async fn offer(mut conn: TestClient, interval: Duration, count: u32) -> usize {
     let start = Instant::now();
     let mut paused_until = Instant::now();
-    // The message number of each attempt; its index is its tag, and tags start at 1.
+    // The number of the message that each attempt sent, indexed by the attempt's tag. Tags start at
+    // 1, so index 0 is a placeholder.
     let mut attempts: Vec<u32> = vec![0];
     let mut next = 1;
     let mut stored = 0;
     let mut unanswered = 0;
     let mut refusals = 0;
-    // The first attempt since the client last went back.
+    // The first attempt since the client last restarted from a refused message.
     let mut first_current = 0;
     while stored < count {
         let frame = if next <= count && unanswered < WINDOW {
@@ -98,8 +100,8 @@ async fn offer(mut conn: TestClient, interval: Duration, count: u32) -> usize {
     refusals
 }
 
-/// Runs one client per `(milliseconds between messages, messages)`. Returns the refusals of each,
-/// and the route.
+/// Runs one client for each pair of `(milliseconds between messages, number of messages)`. Returns
+/// how often each client was refused, and the route.
 async fn run_clients(
     latency: Duration,
     loads: &[(u64, u32)],
@@ -144,7 +146,8 @@ async fn twice_the_capacity_is_served_at_capacity_and_only_heavy_senders_are_ref
 
 #[tokio::test(start_paused = true)]
 async fn distant_cluster_with_spare_capacity_refuses_nothing() {
-    // 750 messages per second, of which 600 are in flight.
+    // The clients send 750 messages per second in total. With a latency of 800 ms, 600 messages are
+    // in flight at a time.
     let (refusals, _) = run_clients(Duration::from_millis(800), &[(4, 600); 3]).await;
     assert_eq!(refusals, [0; 3]);
 }

@@ -1,5 +1,5 @@
-//! Tests of resume tokens: a resumed connection is sent the same as a new one, but loads fewer
-//! conversations.
+//! Tests of resume tokens. A resumed connection must receive the same data as a new connection,
+//! while the node loads fewer conversations for it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -175,7 +175,8 @@ async fn resumed_connection_gets_the_same_as_a_new_one() {
 
 #[tokio::test(start_paused = true)]
 async fn go_away_carries_an_up_to_date_resume_token() {
-    // It is random whether the driver sees the hint or the stop first.
+    // Repeat the scenario, because it is random whether the driver sees the hint or the stop signal
+    // first.
     for _ in 0..20 {
         stop_with_hint_in_flight().await;
     }
@@ -194,8 +195,8 @@ async fn stop_with_hint_in_flight() {
             break go_away.resume;
         }
     };
-    // A message in another conversation. Alice's must still be delivered, because the token lists
-    // it as unconfirmed.
+    // Add a message in another conversation. Alice's message must still be delivered, because the
+    // token lists it as unconfirmed.
     let carol = fake.create_user("carol", 3);
     fake.send_direct(&carol, "bob", "two");
     let connected = connect_with_resume(&context, &bob, Some(&resume)).await;
@@ -212,7 +213,7 @@ async fn unusable_resume_token_resets_without_losing_messages() {
     let first = connect_with_resume(&context, &bob, Some("")).await;
     assert!(!first.reset && !first.token.is_empty());
     let other_users_token = connect_with_resume(&context, &alice, Some("")).await.token;
-    // A node that started later has no record of changes that far back.
+    // A node that started after the token was issued has no record of the changes that far back.
     let later = Arc::new(session_context(&fake, SessionRegistry::default(), fake.clone()));
     later.recent_activity.on_started(raft::GroupId(1), 0..chat::SLOTS, 1_000_000);
     for (context, presented) in
@@ -227,7 +228,8 @@ async fn unusable_resume_token_resets_without_losing_messages() {
     drop(connected.client);
 }
 
-/// The route of a lagging node, which still takes two shards for one, and records its read barriers.
+/// The routing backend of a lagging node that has not applied a split yet, and so treats two shards
+/// as one. It records the read barriers that it is asked for.
 struct SplittingRoute {
     fake: Arc<FakeCluster>,
     barriers: Mutex<Vec<u16>>,

@@ -38,7 +38,8 @@ struct Fixture {
     /// The slots of Bob's shard, and of the other one.
     slots: [Range<u16>; 2],
     bob: Identity,
-    /// Users whose direct conversation with Bob is in his shard, and in the other one.
+    /// `near` is a user whose direct conversation with Bob is in Bob's shard. The next field is a
+    /// user whose conversation with Bob is in the other shard.
     near: Identity,
     far: Identity,
 }
@@ -62,7 +63,7 @@ impl Fixture {
         Self { fake, context, placement, slots, bob, near, far }
     }
 
-    /// Makes the first `count` of the shards available.
+    /// Makes the first `count` of the two shards available.
     fn set_available(&self, count: usize) {
         let shards = self.slots.iter().map(|slots| self.fake.new_local_shard(1, slots.clone()));
         self.placement.write().remote = shards.take(count).collect();

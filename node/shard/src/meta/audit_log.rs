@@ -1,4 +1,5 @@
-//! The audit log: one row of the metadata group per record, ordered by time.
+//! Stores and reads the audit log. Each record is one row of the metadata group, and the rows are
+//! ordered by time.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -12,8 +13,9 @@ use store::tables::{Batch, Direction, KeyRange, Row, RowView, Tables};
 
 use crate::state::retry_after_damage;
 
-/// Expired records deleted for each new one. More than one, so that the log shrinks after a burst,
-/// but few, so that an entry with a wrong time cannot wipe it.
+/// The most expired records that are deleted for each new record. It is more than one, so that the
+/// log shrinks after a burst. It is small, so that a log entry with a wrong time cannot wipe the
+/// audit log.
 const TRIM_ROWS_MAX: usize = 16;
 /// Most rows that one page examines.
 const SCAN_ROWS_MAX: usize = 10_000;
@@ -23,8 +25,11 @@ pub fn expired_before(now_ms: u64, retention: Duration) -> u64 {
     now_ms.saturating_sub(u64::try_from(retention.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Adds to `batch` the `records` of one log entry, and the deletion of some that had expired by
-/// then. Replicas agree only if `tables` already holds the effects of all earlier entries.
+/// Adds the audit `records` of one log entry to `batch`, and deletes some records that had expired
+/// at the time of that entry.
+///
+/// `tables` must already hold the effects of all earlier entries. Otherwise replicas would delete
+/// different records.
 pub(crate) fn append(
     tables: &dyn Tables,
     batch: &mut Batch,
@@ -36,7 +41,8 @@ pub(crate) fn append(
     let expired = KeyRange::new(keys::audit_range().start, end);
     let scan = || tables.scan(expired.clone(), Direction::Ascending, TRIM_ROWS_MAX * records.len());
     let found = retry_after_damage(tables, || match scan() {
-        // A repair will replace the whole audit log, so what is not trimmed now does not matter.
+        // The expired records are in a range that was lost to damage. A repair will replace the
+        // whole audit log, so it does not matter that they are not deleted now.
         Err(error)
             if error.is_damage()
                 && tables.lost_ranges()?.iter().any(|lost| lost.overlaps(&expired)) =>
@@ -62,8 +68,11 @@ pub struct AuditPage {
     pub next: Option<AuditId>,
 }
 
-/// Reads up to `limit` records in `range`, only those of `actor` if given. A page can be short, or
-/// even empty, before the end, because it examines a bounded number of rows.
+/// Reads up to `limit` records in `range`. If `actor` is given, only that actor's records are
+/// returned.
+///
+/// One call examines a limited number of rows. A page can therefore be short, or even empty,
+/// although the end of the range has not been reached.
 ///
 /// # Errors
 /// If the tables cannot be read or a row cannot be decoded.

@@ -66,8 +66,8 @@ impl ClusterView {
         current.iter().chain(incoming).map(|node| node.0).collect()
     }
 
-    /// Returns the nodes that serve the shard of `slot`, in an order that is the same on every node
-    /// and survives a change of leader. The first one differs from shard to shard.
+    /// Returns the nodes that serve the shard of `slot`. Their order is the same on every node and
+    /// does not depend on which of them leads. Different shards start with different nodes.
     pub fn read_replicas(&self, slot: u16) -> Vec<NodeId> {
         let config = self.status.config();
         let group = config.shard_of(Slot(slot));
@@ -99,7 +99,8 @@ impl ClusterView {
     }
 }
 
-/// What a [`ClusterView`] reads. Tests without Raft groups have their own implementation.
+/// The source of the information that a [`ClusterView`] returns. Tests that run no Raft groups have
+/// their own implementation.
 trait NodeStatus: Send + Sync {
     fn config(&self) -> Arc<ClusterConfig>;
     fn settings(&self) -> Settings;

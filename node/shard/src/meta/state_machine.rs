@@ -4,9 +4,10 @@
 //! publishes it on a watch channel. The state is the cluster config, which is one row, and the rows
 //! of the audit log.
 //!
-//! A snapshot's audit rows are staged in the tables. One batch then commits the config, the applied
-//! state and a marker, and the staged rows replace the audit log. After a crash, the marker makes
-//! that last step run again.
+//! To install a snapshot, the state machine first writes the snapshot's audit rows to a staging
+//! area in the tables. It then commits the config, the applied state and a marker in one batch.
+//! Finally it replaces the audit log with the staged rows. If the node crashes during that last
+//! step, it finds the marker afterwards and runs the step again.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -43,7 +44,8 @@ pub struct MetaStateMachine {
 }
 
 impl MetaStateMachine {
-    /// Loads the persisted state and returns the state machine with a watch that already holds it.
+    /// Loads the persisted state. Returns the state machine, and a watch that already holds the
+    /// loaded config.
     ///
     /// If the log later reaches a feature level that this build does not support, the state machine
     /// sets `unsupported_level` and fails.
@@ -96,12 +98,12 @@ impl MetaStateMachine {
         Ok(outcomes)
     }
 
-    /// Fails if this build does not support the raised feature level. Nothing past that point is
-    /// applied or written, so a newer release can resume from it.
+    /// Fails if the log raises the feature level to one that this build does not support. Nothing
+    /// past that point of the log is applied or written, so a newer release can resume from there.
     fn check_level_supported(&self, raised: Option<&RaisedLevel>) -> Result<(), FatalError> {
         SupportedLevels::local().ensure_supported(raised).map_err(|unsupported_level| {
             let reason = fatal(&unsupported_level);
-            // If it is already set, it holds the same value.
+            // Ignore the error: if `unsupported_level` is already set, it holds the same value.
             let _ = self.unsupported_level.set(unsupported_level);
             reason
         })
@@ -135,8 +137,8 @@ impl MetaStateMachine {
         self.state.as_ref().map(|config| config.epoch)
     }
 
-    /// Replaces the audit log with the staged rows if their snapshot was committed, and deletes
-    /// them in any case. Idempotent.
+    /// Finishes installing a snapshot. If the snapshot was committed, its staged rows replace the
+    /// audit log. The staged rows are then deleted in either case. Idempotent.
     fn finish_install(&self) -> Result<(), FatalError> {
         retry_after_damage(&*self.tables, || self.replace_audit_log())
     }
@@ -148,7 +150,8 @@ impl MetaStateMachine {
         let is_committed = self.tables.get(&marker)?.is_some();
         let is_lost = |lost: &KeyRange| lost.overlaps(&staged.clone().into());
         if is_committed && self.tables.lost_ranges()?.iter().any(is_lost) {
-            // The staged rows are incomplete, so the audit log must be fetched again.
+            // Some of the staged rows were lost to damage. Mark the audit log as lost too, so that
+            // it is fetched again.
             self.tables.mark_lost(&audit)?;
         } else if is_committed {
             discard_lost_rows(&*self.tables, &audit)?;
@@ -167,7 +170,7 @@ impl MetaStateMachine {
         self.for_each_row(staged, |batch, (key, _)| batch.delete(key))
     }
 
-    /// Writes, in batches, the changes that `change` makes for each row in `range`.
+    /// Calls `change` for each row in `range`, and writes the resulting changes in batches.
     fn for_each_row(
         &self,
         range: Range<Bytes>,
@@ -226,8 +229,8 @@ impl StateMachine for MetaStateMachine {
                 position: Some(entry.position),
                 membership: entry.applied_membership,
             };
-            // Write each entry on its own, so that trimming does not depend on how a replica
-            // batches entries.
+            // Write each entry's audit records in a separate batch. Which expired records get
+            // deleted then does not depend on how a replica groups entries when it applies them.
             let mut batch = Batch::new();
             if let Some(state) = &self.state {
                 audit_log::append(
@@ -240,7 +243,8 @@ impl StateMachine for MetaStateMachine {
             config_changed = config_changed || self.is_config_changed();
             self.persist(batch, config_changed)?;
         }
-        // Within an epoch only the reported shard sizes change, and no task waits for those.
+        // Wake the watchers only if the config epoch has changed. Within an epoch, only the
+        // reported shard sizes change, and no task waits for those.
         self.publish(self.epoch() != epoch_before);
         Ok(outcomes)
     }
@@ -303,7 +307,8 @@ mod tests {
 
     const DAY_MS: u64 = 86_400_000;
 
-    /// Opens a state machine on `tables`, which get a bootstrapped config if they have none.
+    /// Opens a state machine on `tables`. If the tables hold no config yet, a bootstrapped one is
+    /// written to them.
     fn open(tables: &Arc<MemoryTables>) -> (MetaStateMachine, ClusterConfigWatch) {
         if tables.get(&keys::cluster_config()).expect("readable").is_none() {
             let config = crate::testing::bootstrapped().expect("a config");
@@ -325,7 +330,7 @@ mod tests {
         }
     }
 
-    /// One record per day, on the days in `days`.
+    /// Returns entries that add one audit record on each day in `days`.
     fn acts(days: Range<u64>) -> Vec<CommittedEntry> {
         days.map(|day| entry(day, day * DAY_MS, &Command::Audit { what: day.to_string() }))
             .collect()

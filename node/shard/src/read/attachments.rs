@@ -1,12 +1,13 @@
-//! Names a message's files as the web client does, for search and for previews.
+//! Determines the file names of a message's attachments, in the same way as the web client. Search
+//! and previews use these names.
 
 use std::borrow::Cow;
 
 use chat::Body;
 use percent_encoding::percent_decode_str;
 
-/// Returns the name of the attachment at `uri`: that of its asset, else the parameter `name`, else the
-/// last path segment of a link that leaves the cluster.
+/// Returns the file name of the attachment at `uri`. It tries, in order: the name of the asset, the
+/// `name` parameter, and the last path segment if the link points outside the cluster.
 pub fn file_name<'a>(uri: &'a str, body: &'a Body) -> Option<Cow<'a, str>> {
     let address = uri.split(['?', '#']).next()?;
     let asset = body.attachments.iter().find(|file| address.ends_with(&file.asset.to_string()));
@@ -18,7 +19,8 @@ pub fn file_name<'a>(uri: &'a str, body: &'a Body) -> Option<Cow<'a, str>> {
     })
 }
 
-/// Returns a parameter of the form-encoded fragment, in which clients describe a file.
+/// Returns the parameter `name` from the fragment of `uri`. Clients describe an attached file with
+/// form-encoded parameters in that fragment.
 pub fn fragment_parameter<'a>(uri: &'a str, name: &str) -> Option<Cow<'a, str>> {
     let (_, fragment) = uri.split_once('#')?;
     url::form_urlencoded::parse(fragment.as_bytes())

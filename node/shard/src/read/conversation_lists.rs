@@ -1,11 +1,12 @@
-//! Checks, updates and reads of users' conversation lists (`docs/design/inbox.md`).
+//! Checks, updates and reads users' conversation lists (`docs/design/inbox.md`).
 //!
-//! A list has no size limit. Other users may add to it only at a limited rate. That is checked before
-//! the conversation is created, because a list that refused later would hide it from a member.
+//! A list has no size limit, but other users may add to it only at a limited rate. The node checks
+//! that rate before it creates the conversation. If the list could refuse the entry afterwards, the
+//! conversation would exist but be hidden from one of its members.
 //!
-//! A request that creates a conversation or adds members waits until the lists are updated. The
-//! conversation's shard makes the same idempotent updates through its outbox, in case this node
-//! fails.
+//! A request that creates a conversation or adds members updates the members' lists and waits for
+//! those updates. In case this node fails before it has done so, the conversation's shard makes the
+//! same idempotent updates through its outbox.
 
 pub mod activity_0_2;
 mod adders;
@@ -53,19 +54,21 @@ use super::query::{QueryServer, Recency, Shards};
 use crate::state::ShardReader;
 use window::{ListWindow, Selection};
 
-/// How long a response waits for list updates: enough for a commit on a busy disk, without stalling
-/// the client on a shard that has no leader.
+/// How long a response waits for list updates. This is long enough for a commit on a busy disk, but
+/// short enough that a shard without a leader does not stall the client.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a sign-in waits for a read barrier, and then for any replica.
+/// How long a sign-in waits for a read barrier. If that fails, it waits as long again for an answer
+/// from any replica.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it waits for any replica of the conversations whose read barriers have failed.
+/// How long a sign-in waits when it reads conversations again, from any replica, because the read
+/// barriers on their shards have failed.
 const STALE_START_TIMEOUT: Duration = Duration::from_millis(500);
-/// The entries in one of [`ListPages`].
+/// The number of entries in one page of [`ListPages`].
 const PAGE_ENTRIES: usize = 1024;
-/// Lists that are updated concurrently.
+/// The most lists that are updated concurrently.
 const UPDATE_CONCURRENCY: usize = 64;
-/// Most direct conversations in other nodes' shards that are remembered to exist, at about 60 bytes
-/// each.
+/// The capacity of the cache of direct conversations that are known to exist in other nodes'
+/// shards. Each takes about 60 bytes.
 const KNOWN_DIRECT_MAX: usize = 131_072;
 
 /// An entry to add to a user's list.
@@ -76,11 +79,12 @@ pub struct NewEntry {
     pub to: ListTarget,
     /// Whether it counts against the rate at which other users may add to the list.
     pub is_unsolicited: bool,
-    /// Who has added the user, if that `is_unsolicited`; `None` below feature level 3.
+    /// The user who added the owner of the list, if the entry `is_unsolicited`. `None` below
+    /// feature level 3.
     pub adder: Option<Adder>,
 }
 
-/// The members of a group whom another user has added, without being asked to.
+/// The members of a group who did not ask to join it, but were added by another user.
 #[derive(Default)]
 pub struct UnsolicitedMembers {
     /// The result of [`ConversationLists::check_group_rate`].
@@ -89,7 +93,7 @@ pub struct UnsolicitedMembers {
     pub adder: Option<Adder>,
 }
 
-/// Where a new device starts in its user's conversations.
+/// The positions from which a newly signed-in device receives messages in its user's conversations.
 pub struct DeviceStarts {
     /// See [`chat::Device::start_seqs`].
     pub start_seqs: BTreeMap<ConversationId, Seq>,
@@ -97,8 +101,8 @@ pub struct DeviceStarts {
     pub list_start: Option<ListStart>,
 }
 
-/// Reads a whole list page by page, in ascending order of conversation, in monotonic reads. It is for
-/// work that concerns every conversation, such as a search.
+/// Reads a user's whole list page by page, in ascending order of conversation id, using monotonic
+/// reads. Use it for work that concerns every conversation, such as a search.
 pub struct ListPages<'a> {
     user: &'a UserId,
     after: Option<ConversationId>,
@@ -128,7 +132,7 @@ impl<'a> ListPages<'a> {
         Ok(Some(page))
     }
 
-    /// Like [`Self::next_page`], for only the ids of the groups and channels.
+    /// Like [`Self::next_page`], but returns only the ids of the groups and channels.
     pub async fn next_groups(
         &mut self,
         shards: &Shards,
@@ -139,7 +143,7 @@ impl<'a> ListPages<'a> {
     }
 }
 
-/// Answers the queries of this module for other nodes.
+/// Registers this module's queries with `server`, so that this node answers them for other nodes.
 pub fn register_queries(server: &QueryServer) {
     server.register::<Batch<ReadIsMember>>();
     server.register::<Batch<ReadUnsolicited>>();
@@ -161,11 +165,11 @@ pub fn register_queries(server: &QueryServer) {
 pub struct ConversationLists {
     shards: Shards,
     clock: Arc<dyn Clock>,
-    /// Direct conversations in shards that this node does not hold. One that was deleted since
-    /// refuses messages itself.
+    /// Direct conversations that are known to exist in shards that this node does not hold. A stale
+    /// entry is harmless: a conversation that has since been deleted refuses messages itself.
     known_direct: Mutex<LruCache<ConversationId, ()>>,
-    /// Held while a request reads many conversations, so that one account occupies one task
-    /// with such work however many requests it sends.
+    /// One lock per account, which a request holds while it reads many conversations. However many
+    /// such requests an account sends, only one of them runs at a time.
     pub scan_locks: AccountLocks,
 }
 
@@ -180,8 +184,8 @@ impl ConversationLists {
         }
     }
 
-    /// Returns whether the direct conversation `id` of `user` exists, in a monotonic read. Another
-    /// node is asked only until the answer is `true`.
+    /// Returns whether the direct conversation `id` of `user` exists, in a monotonic read. Once
+    /// another node has answered `true`, the answer is cached and that node is not asked again.
     ///
     /// # Errors
     /// If the conversation's shard is unavailable.
@@ -218,12 +222,14 @@ impl ConversationLists {
         }
     }
 
-    /// Checks that `sender` may write to `receiver` in their direct conversation `id`. If the
-    /// conversation is new, the receiver must exist. If it `is_unsolicited`, their list must also be
-    /// within its rate limit.
+    /// Checks that `sender` may write to `receiver` in their direct conversation `id`.
+    ///
+    /// If the conversation is new, the receiver must exist. If the new conversation
+    /// `is_unsolicited`, the receiver's list must also be within its rate limit.
     ///
     /// # Errors
-    /// `no_such_user`, `user_deleted`, `too_many_conversations`, or an error that prevented the check.
+    /// `no_such_user`, `user_deleted`, `too_many_conversations`, or an error that prevented the
+    /// check.
     pub async fn check_direct_conversation(
         &self,
         id: ConversationId,
@@ -238,7 +244,9 @@ impl ConversationLists {
         let account = history::find_account(&self.shards, receiver).await?;
         let account = account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?;
         if account.state == chat::AccountState::Deleted {
-            // The conversation may exist after all, and only it can recognise a retry.
+            // The receiver is deleted, but the read above may be stale, so the conversation may
+            // exist after all. If it does, let the request through: it may be a retry of a stored
+            // message, and only the conversation's shard can recognise that.
             return if self.is_member_now(id, sender, sender).await? {
                 Ok(())
             } else {
@@ -286,8 +294,8 @@ impl ConversationLists {
         read_keys(&self.shards, recency, &read, users).await
     }
 
-    /// Adds a group to the lists of `members`. `unsolicited` is empty if
-    /// the members or the application asked for it.
+    /// Adds a group to the lists of `members`. `unsolicited` is empty if the members asked to join,
+    /// or if the application added them.
     pub async fn add_group_to_lists(
         &self,
         group: &GroupId,
@@ -327,7 +335,8 @@ impl ConversationLists {
         let all = async {
             for batch in entries.chunks(UPDATE_CONCURRENCY) {
                 let proposals = batch.iter().map(|NewEntry { user, to, is_unsolicited, adder }| {
-                    // The conversation's shard supplies the real change number through its outbox.
+                    // Use 0 as a placeholder for the change number at which the user joined. The
+                    // conversation's shard later sends the real number through its outbox.
                     let joined = ChangeNumber(0);
                     let add = UserCommand::AddToList {
                         conversation: id,
@@ -346,16 +355,16 @@ impl ConversationLists {
         }
     }
 
-    /// Returns where a new device starts. It names only the live conversations: in the others, the
-    /// start follows from the list's summaries.
+    /// Returns the position at which a new device starts in each of the user's live conversations.
+    /// In the other conversations, its start is derived from the summaries in the list.
     ///
-    /// Normally this is the last acknowledged message. If the user has no other session, no other
-    /// device will receive the pending messages, so the new one starts after the last message that
-    /// an earlier device received.
+    /// Normally a device starts at the last acknowledged message. But if the user has no other
+    /// session, no other device will receive the pending messages. The new device then starts after
+    /// the last message that an earlier device received.
     ///
-    /// In a shard without a leader the position is what a replica has applied, so the device may
-    /// receive a few earlier messages. If no replica answers, the position is left to the device's
-    /// connections: see [`history::DeviceStart`].
+    /// If a shard has no leader, the position comes from what one of its replicas has applied, so
+    /// the device may receive a few earlier messages. If no replica answers, the device's
+    /// connections determine the position later: see [`history::DeviceStart`].
     ///
     /// # Errors
     /// If the user's shard is unavailable.
@@ -388,7 +397,8 @@ impl ConversationLists {
         Ok(DeviceStarts { start_seqs: starts, list_start: Some(start) })
     }
 
-    /// Checks that the `count` of each of the lists of `users` is below `limit`.
+    /// Checks that the list of each of `users` has had fewer than `limit` recent unsolicited
+    /// additions. `count` selects which kind of addition is counted.
     async fn check_rate(
         &self,
         id: ConversationId,
@@ -401,8 +411,9 @@ impl ConversationLists {
             read_keys(&self.shards, Recency::Monotonic, &ReadUnsolicited {}, users).await?;
         let now = self.clock.now();
         for (user, added) in users.iter().zip(counts) {
-            // The conversation may have been created through another node. A client that retries a
-            // stored request must not receive a rejection.
+            // If the user's list is over the limit, check whether the user is already a member. The
+            // conversation may have been created through another node, and a client that retries a
+            // request that has already succeeded must not be rejected.
             if count(added.at(now)) >= limit && !self.is_member_now(id, by, user).await? {
                 let detail = format!(
                     "other users have added {user} to {limit} such conversations within a day; \
@@ -427,7 +438,8 @@ impl ConversationLists {
     }
 }
 
-/// Reads whether a user is a member of conversation `id`, as far as `viewer` may know.
+/// Reads whether a user is a member of conversation `id`. A membership that `viewer` is not allowed
+/// to see counts as none.
 #[derive(Clone, Serialize, Deserialize)]
 struct ReadIsMember {
     id: ConversationId,
@@ -451,7 +463,7 @@ impl KeyRead for ReadIsMember {
     }
 }
 
-/// Reads what other users have lately added to a user's list.
+/// Reads the counts of conversations that other users have recently added to a user's list.
 #[derive(Clone, Serialize, Deserialize)]
 struct ReadUnsolicited {}
 

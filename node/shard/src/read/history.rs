@@ -70,9 +70,10 @@ const REMOTE_POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 pub enum Consistency {
     /// Sees every message acknowledged before the request began.
     Linearizable,
-    /// Sees at least this sequence.
+    /// Sees all messages up to at least this sequence number.
     AtLeast(Seq),
-    /// Sees whatever this node's replica has applied or, if it has none, some other replica.
+    /// Sees whatever this node's replica has applied. If this node has no replica of the shard,
+    /// sees whatever some other replica has applied.
     Local,
 }
 
@@ -117,7 +118,8 @@ pub struct HistoryQuery {
     pub limit: u32,
     /// How recent the result must be.
     pub consistency: Consistency,
-    /// The page is shortened to this size, but has at least one message.
+    /// The size limit of the page, in bytes. The page is shortened to fit, but keeps at least one
+    /// message.
     pub bytes_max: usize,
 }
 
@@ -162,12 +164,12 @@ pub struct VisibleHistory {
     pub id: ConversationId,
     /// The kind of the conversation.
     pub kind: Arc<ConversationKind>,
-    /// Its newest message.
+    /// The sequence number of the conversation's newest message.
     pub last_seq: Seq,
     /// Where the history that the user may see starts.
     pub visible_from: Seq,
-    /// See [`ConversationHead::deliverable_from`]. A node of version 0.2 does not say, and there it is
-    /// `visible_from`.
+    /// See [`ConversationHead::deliverable_from`]. A node of version 0.2 does not send this field.
+    /// On such a node the value equals `visible_from`.
     #[serde(default)]
     pub deliverable_from: Option<Seq>,
     /// The inclusive range of sequences that the user could have read but that have expired; may be
@@ -175,7 +177,7 @@ pub struct VisibleHistory {
     pub expired: (Seq, Seq),
     /// The first change that the user may see.
     pub(crate) changes_from: ChangeNumber,
-    /// Its newest edit, deletion or reaction.
+    /// The number of the conversation's newest edit, deletion or reaction.
     pub last_change: ChangeNumber,
     has_patches: bool,
 }
@@ -213,7 +215,8 @@ impl VisibleHistory {
         }
         let mut found = replica.messages(self.id, MessageRange::single(seq))?;
         let patch = self.patches(replica, &found)?.remove(&seq);
-        // Expiry may have deleted either row since the head was read.
+        // Check again for expiry. The message may have expired since the conversation's head was
+        // read, in which case its row or the row of its patch may already have been deleted.
         if seq <= replica.expired_up_to(self.id)? {
             return Err(Problem::from_code(ProblemCode::MessageExpired).into());
         }
@@ -272,9 +275,11 @@ pub fn visible_history(
     }))
 }
 
-/// Returns whether a response to `viewer` may depend on whether `user` is a member of `id`. A
-/// user may know that of themselves. Otherwise only members and the backend may, and in a channel only its owners
-/// and admins.
+/// Returns whether a response to `viewer` may reveal whether `user` is a member of `id`.
+///
+/// Users may always see their own membership. Another user's membership is visible only to the
+/// backend and to the conversation's members. In a channel, it is visible only to the backend and
+/// to the owners and admins.
 pub fn may_see_membership(
     replica: &ShardReader,
     id: ConversationId,
@@ -293,8 +298,8 @@ pub fn may_see_membership(
     Ok(replica.head(id)?.is_some_and(may_list))
 }
 
-/// Returns whether `id` is a group that `user` is in and that makes its members contacts, which a
-/// channel does not.
+/// Returns whether `user` is in the group `id`, and that group makes its members contacts of each
+/// other. The members of a channel do not become contacts.
 pub fn is_contact_group(
     replica: &ShardReader,
     id: ConversationId,
@@ -304,8 +309,8 @@ pub fn is_contact_group(
         && replica.head(id)?.is_some_and(|head| !head.is_channel()))
 }
 
-/// Returns the view of `conversation` for `user`. It is read again for a channel, whose ordinary
-/// members and read markers are not part of a [`Conversation`].
+/// Returns the view of `conversation` for `user`. For a channel, the view is read from storage
+/// again, because ordinary members and read markers are not part of a [`Conversation`].
 fn view_of_loaded(
     replica: &ShardReader,
     id: ConversationId,
@@ -341,8 +346,11 @@ fn load_patches(
     }
 }
 
-/// The refusal of a cursor above `last`. After a restore from backup, an empty page instead would
-/// make a polling client skip every new entry up to its old cursor.
+/// Returns the error for a cursor above `last`.
+///
+/// A client can have such a cursor after the cluster is restored from a backup. If a polling client
+/// got an empty page instead of an error, it would keep its cursor and skip every new entry up to
+/// that position.
 fn beyond_end(field: &str, last: u64) -> Problem {
     let detail = format!(
         "{field} is beyond the end ({last}); the cluster may have been restored from a backup: \
@@ -371,7 +379,7 @@ impl Query for ReadVisibleHistory {
     }
 }
 
-/// Answers the queries of this module for other nodes.
+/// Registers this module's queries with `server`, so that this node answers them for other nodes.
 pub fn register_queries(server: &QueryServer) {
     server.register::<ReadPage>();
     server.register::<ReadChanges>();
@@ -403,7 +411,7 @@ impl HistoryReader {
         Ok(self.read_page(user, query, false).await?.0)
     }
 
-    /// Like [`Self::page`], and returns the delivery statuses of the page's messages.
+    /// Like [`Self::page`], but also returns the delivery statuses of the page's messages.
     pub async fn page_with_statuses(
         &self,
         user: &UserId,
@@ -468,11 +476,12 @@ impl HistoryReader {
         self.read(user, id, consistency, ReadVisibleHistory { user: user.clone(), id }).await
     }
 
-    /// Runs `query`, which reads conversation `id` for `user`, at `consistency`. The query must check
-    /// access itself.
+    /// Runs `query`, which reads conversation `id` for `user`, at `consistency`. The query must
+    /// check access itself.
     ///
-    /// A cursor beyond the end of a lagging replica may be valid, so `beyond_end` is returned only
-    /// if it still holds in a linearizable read.
+    /// A lagging replica may report `beyond_end` for a cursor that is in fact valid. In that case
+    /// the query is repeated as a linearizable read, and `beyond_end` is returned only if that read
+    /// confirms it.
     pub async fn read<Q: Query + Clone>(
         &self,
         user: &UserId,
@@ -553,9 +562,11 @@ impl HistoryReader {
         Ok(self.shards.head(id).await?.map_or(Seq(0), |head| head.last_seq))
     }
 
-    /// Like [`Self::catch_up`], for a reader whose membership has not been checked yet. A
-    /// non-member never waits for a sequence, which would reveal how long the conversation is; only
-    /// the membership is confirmed with a linearizable read.
+    /// Like [`Self::catch_up`], for a reader whose membership has not been checked yet.
+    ///
+    /// For a non-member, this never waits for a sequence number, because the length of the wait
+    /// would reveal how long the conversation is. It only confirms, with a linearizable read, that
+    /// the user is not a member.
     pub(crate) async fn catch_up_for(
         &self,
         user: &UserId,

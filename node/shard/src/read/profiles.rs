@@ -1,13 +1,18 @@
-//! Checks sessions, and caches the profiles of users whose shard this node does not hold, so that
-//! their requests, messages and receipts need no read from another node.
+//! Checks sessions, and caches the profiles of users whose shard this node does not hold.
 //!
-//! A profile comes from a linearizable read, and its age counts from when this node asked. It is
-//! dropped when this node changes the user's record or receives an event about it. Beyond that:
+//! With the cache, the requests, messages and receipts of those users need no read from another
+//! node.
 //!
-//! * A request's session is accepted from a profile for [`SESSION_STALENESS_MAX`].
-//! * A connection uses its user's settings and storage usage at any age, and a use after
-//!   `REFRESH_AFTER` starts a refresh. Only a connected user's events reach this node, so opening a
-//!   connection, or checking it after lost events, always reads the profile again.
+//! A profile comes from a linearizable read, and its age counts from when this node sent that read.
+//! It is dropped when this node changes the user's record or receives an event about it. How long
+//! it may be used depends on the purpose:
+//!
+//! * A request's session is accepted from a profile that is at most [`SESSION_STALENESS_MAX`] old.
+//! * A connection takes its user's settings and storage usage from a profile of any age. Using a
+//!   profile that is older than `REFRESH_AFTER` starts a refresh. This node receives a user's
+//!   events only while the user is connected, so it may have missed changes before that. It
+//!   therefore reads the profile again whenever a connection opens, and when it checks a connection
+//!   after events were lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +28,12 @@ use super::history::{QUORUM_RETRY_INTERVAL, QUORUM_TIMEOUT, SESSION_STALENESS_MA
 use super::query::{LocalShard, Query, QueryError, QueryServer, Recency, Shards};
 use crate::problems;
 
-/// The age from which the use of a profile starts a refresh.
+/// Using a profile that is at least this old starts a refresh.
 const REFRESH_AFTER: Duration = Duration::from_secs(10);
 /// Most cached profiles. The least recently used one is dropped, and read again when needed.
 const PROFILES_MAX: usize = 65_536;
 
-/// Answers the queries of this module for other nodes.
+/// Registers this module's queries with `server`, so that this node answers them for other nodes.
 pub fn register_queries(server: &QueryServer) {
     server.register::<CheckSession>();
     server.register::<ReadProfile>();
@@ -65,15 +70,16 @@ pub struct Profile {
     pub origin: Option<chat::AccountOrigin>,
     /// The name that other users see.
     pub display_name: String,
-    /// The name that an external issuer has claimed.
+    /// The name that an external token issuer has given for the user.
     pub issuer_name: Option<IssuerName>,
-    /// When the issuer's tokens that state no time of issue were first presented.
+    /// The times at which the issuer's tokens without an issue time were first presented.
     #[serde(default)]
     pub undated_tokens: UndatedTokens,
     /// The devices that have a session, without their initial cursors and key packages.
     devices: Vec<(DeviceId, Device)>,
     hide_read: bool,
-    /// The storage usage as read, plus what this node has admitted since.
+    /// The user's storage usage when the profile was read, plus the size of the writes that this
+    /// node has admitted since.
     used_bytes: u64,
 }
 
@@ -165,11 +171,14 @@ impl Query for ReadProfile {
     }
 }
 
-/// One user's place in the cache. A read takes the entry before it starts and fills it when it ends,
-/// so its result is lost if the entry was dropped meanwhile.
+/// One user's entry in the cache.
+///
+/// A read of the profile obtains this entry before it starts, and stores its result in it when it
+/// ends. If the profile is invalidated meanwhile, the entry is dropped from the cache. The result,
+/// which may be stale, then goes into the dropped entry and is never used.
 #[derive(Default)]
 struct Entry {
-    /// The profile, and when it was asked for.
+    /// The profile, and the time at which this node sent the read that returned it.
     profile: Option<(Profile, Instant)>,
     is_refreshing: bool,
 }
@@ -217,12 +226,13 @@ impl ProfileCache {
     }
 }
 
-/// Reads users' sessions and settings, through the cache if their shard is not held. Cheap to clone.
+/// Reads users' sessions and settings. It uses the cache for users whose shard this node does not
+/// hold. Cheap to clone.
 #[derive(Clone)]
 pub struct Profiles {
     shards: Shards,
     cache: ProfileCache,
-    /// Treats every shard as another node's.
+    /// If set, every shard is treated as one that this node does not hold.
     #[cfg(any(test, feature = "testing"))]
     holds_nothing: bool,
 }
@@ -238,7 +248,7 @@ impl Profiles {
         }
     }
 
-    /// Returns a handle with the same cache that treats every shard as another node's.
+    /// Returns a handle that shares this cache, and behaves as if this node held no shard.
     #[cfg(any(test, feature = "testing"))]
     pub fn holding_nothing(&self) -> Self {
         Self { holds_nothing: true, ..self.clone() }
@@ -257,8 +267,8 @@ impl Profiles {
         self.cache.remove(user);
     }
 
-    /// Checks that the account is active and that `device` has a session, which the user's backend
-    /// device does not need. Never answers from the cache.
+    /// Checks that the account is active and that `device` has a session. The user's backend device
+    /// needs no session. This check never answers from the cache.
     ///
     /// This node's replica is trusted for only a few seconds after a read barrier, because a
     /// partitioned node would never apply a suspension or the end of the session.
@@ -272,7 +282,8 @@ impl Profiles {
         if self.local_shard(slot).is_none() {
             return Box::pin(self.read(user)).await?.check_session(user, device);
         }
-        // A profile from before the shard came here must not be used after it has left again.
+        // This node holds the user's shard now. Drop any profile that was cached before, so that it
+        // is not used if the shard moves away again.
         self.invalidate(user);
         let query = || CheckSession { user: user.clone(), device };
         if router.is_fresh_within(slot, SESSION_STALENESS_MAX)
@@ -306,8 +317,10 @@ impl Profiles {
         read(&self.cache.get(user)?.lock().profile.as_ref()?.0)
     }
 
-    /// Returns whether `user` hides their read receipts. The cache is used only if the receipt came
-    /// `over_connection`, because a change of the setting would otherwise not reach this node.
+    /// Returns whether `user` hides their read receipts.
+    ///
+    /// The cache is used only if the receipt came `over_connection`. If the user has no connection,
+    /// this node is not notified when the setting changes, so the cached value could be stale.
     ///
     /// # Errors
     /// If the setting cannot be read.
@@ -327,7 +340,8 @@ impl Profiles {
         }
     }
 
-    /// Adds `bytes` to the cached storage usage of `user`, if there is one and it is below `limit`.
+    /// Adds `bytes` to the cached storage usage of `user`, if a usage is cached and it is below
+    /// `limit`. Returns whether it did.
     pub fn charge(&self, user: &UserId, bytes: u64, limit: u64) -> bool {
         let charge = |profile: &mut Profile| {
             let has_space = profile.used_bytes < limit;
@@ -356,8 +370,10 @@ impl Profiles {
         entry.profile.as_mut().map(|(profile, _)| apply(profile))
     }
 
-    /// Reads and caches the profile of `user`, and retries briefly while there seems to be no quorum.
-    /// A failure drops the cached profile, because this node may be missing the user's events too.
+    /// Reads and caches the profile of `user`. Retries briefly while there seems to be no quorum.
+    ///
+    /// If the read fails, the cached profile is dropped: a node that cannot reach the user's shard
+    /// may be missing the user's events too.
     async fn read(&self, user: &UserId) -> Result<Profile, Problem> {
         let entry = self.cache.get_or_insert(user);
         let deadline = Instant::now() + QUORUM_TIMEOUT;

@@ -42,7 +42,8 @@ use crate::routing::rpc;
 pub trait Query: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Identifies the query on the wire.
     const NAME: &'static str;
-    /// Whether another node runs it at low priority, because it may read many rows.
+    /// Whether a node that answers this query for another node runs it at low priority. Set it for
+    /// queries that may read many rows.
     const IS_BACKGROUND: bool = false;
     /// The answer, which may cross the network.
     type Output: Serialize + DeserializeOwned + Send + 'static;
@@ -50,12 +51,14 @@ pub trait Query: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Returns a slot of the shard to read.
     fn slot(&self) -> u16;
 
-    /// Reads `shard`. A read of another shard's slot fails, even if this node holds that too.
+    /// Reads `shard`. Reading a slot of another shard fails, even if this node holds that shard
+    /// too.
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError>;
 }
 
-/// A request for a replica of one shard whose answer needs more than its rows, such as the search
-/// index. See [`Shards::call`] and [`QueryServer::register_with`].
+/// A request for a replica of one shard that cannot be answered from the shard's rows alone, for
+/// example because it needs the search index. See [`Shards::call`] and
+/// [`QueryServer::register_with`].
 pub trait ShardRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Identifies the request on the wire.
     const NAME: &'static str;
@@ -78,18 +81,20 @@ impl<Q: Query> ShardRequest for Q {
 /// Why a replica has no output for a query.
 #[derive(Debug)]
 pub enum QueryError {
-    /// The query's own answer, such as `not_a_member`.
+    /// The query ran, and its result is a refusal, such as `not_a_member`.
     Refused(Problem),
     /// The replica cannot be read.
     Store(StoreError),
 }
 
 impl QueryError {
-    /// Returns whether the query has met a damaged row, so that another replica should answer it.
+    /// Returns whether the query failed on a damaged row, in which case another replica should
+    /// answer it.
     fn is_damage(&self) -> bool {
         match self {
             Self::Store(error) => error.is_damage(),
-            // Many queries have already converted the error, with `problems::from_store`.
+            // Many queries convert a storage error to a `Problem` themselves, with
+            // `problems::from_store`. Recognise damage in that form too.
             Self::Refused(problem) => *problem == problems::from_route(&RouteError::Unreadable),
         }
     }
@@ -119,23 +124,26 @@ impl From<QueryError> for Problem {
 /// How recent the state that a query reads must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recency {
-    /// Any replica that is not behind what this node has seen. Needs no leader.
+    /// The query may read any replica that is not behind what this node has already seen. It needs
+    /// no leader.
     Monotonic,
     /// Includes every write that was acknowledged before the query.
     Linearizable,
-    /// Includes every write that was acknowledged before this moment. The queries of one request share
-    /// the moment, and so wait for one read barrier on each shard.
+    /// Includes every write that was acknowledged before this moment. All queries of one request
+    /// use the same moment, so they can share one read barrier on each shard.
     Since(Moment),
 }
 
 impl Recency {
-    /// Returns the recency for all queries of a request that begins now.
+    /// Returns the recency to use for all queries of a request that begins now. `Linearizable`
+    /// becomes `Since` the current moment.
     #[must_use]
     pub fn pinned(self) -> Self {
         self.since().map_or(Self::Monotonic, Self::Since)
     }
 
-    /// Returns the recency for a query that must also include what earlier ones have seen in other shards.
+    /// Returns the recency for a query that must also include everything that earlier queries have
+    /// seen in other shards. `Monotonic` stays as it is.
     #[must_use]
     pub fn renewed(self) -> Self {
         if self == Self::Monotonic { self } else { Self::Linearizable }
@@ -158,7 +166,7 @@ pub struct Shards(Arc<ShardsState>);
 struct ShardsState {
     router: Router,
     replicas: Replicas,
-    /// The names that this node answers for others.
+    /// The names of the requests that this node answers for other nodes.
     registered: RwLock<BTreeSet<&'static str>>,
     /// See [`Shards::may_have_active_conversations`].
     may_have_active: AtomicBool,
@@ -207,7 +215,8 @@ impl Shards {
     }
 
     fn with_replicas(router: Router, replicas: Replicas) -> Self {
-        // Only a real cluster can have been upgraded.
+        // Active conversations are left over from version 0.2. Only a real cluster can have been
+        // upgraded from that version, so the fake clusters of tests have none.
         let may_have_active = AtomicBool::new(matches!(replicas, Replicas::Cluster(_)));
         let registered = RwLock::default();
         Self(Arc::new(ShardsState { router, replicas, registered, may_have_active }))
@@ -228,9 +237,10 @@ impl Shards {
         &self.0.router
     }
 
-    /// Returns this node's replica of the shard that owns `slot`, for work that a shard's replicas
-    /// or its leader do on their own rows. Returns `None` if the node cannot read it now, which says
-    /// nothing about its rows.
+    /// Returns this node's replica of the shard that owns `slot`. It is for work that a shard's
+    /// replicas or its leader do on their own rows.
+    ///
+    /// `None` means only that the node cannot read the shard now, not that the shard has no rows.
     pub fn local_shard(&self, slot: u16) -> Option<LocalShard> {
         match &self.0.replicas {
             Replicas::Cluster(remote) => match remote.local().holding(slot) {
@@ -276,10 +286,14 @@ impl Shards {
         self.call(recency, &query, |shard| ready(query.run(&shard))).await
     }
 
-    /// Answers `request` with `answer` if this node holds its shard, and otherwise sends it to a
-    /// node that does, as it does if `answer` meets a damaged row.
-    /// `answer` runs again if the shard is split or moved meanwhile. Either way
-    /// the current task's payer is charged, and waits here while it is over its limit.
+    /// Answers `request` by running `answer` if this node holds the request's shard. Otherwise it
+    /// sends the request to a node that does.
+    ///
+    /// The request also goes to another node if `answer` fails on a damaged row. `answer` runs
+    /// again if the shard is split or moved meanwhile.
+    ///
+    /// Whichever node answers, the cost is charged to the current task's payer. The call waits
+    /// while that payer is over its limit.
     ///
     /// # Errors
     /// As [`Shards::query_with`].
@@ -312,7 +326,8 @@ impl Shards {
                         is_damaged_here: false,
                     };
                     let routed = Box::pin(self.route(read, since)).await?;
-                    // All reads that have waited for one barrier continue at the same moment.
+                    // All reads that waited for the same barrier resume at the same moment. Pace
+                    // them here, after the wait, so that they do not all run at once.
                     cost::pace().await;
                     match routed {
                         Routed::Local(shard) => shard,
@@ -336,7 +351,7 @@ impl Shards {
         }
     }
 
-    /// Sends `request` to another node, because it has met a damaged row of this node's `shard`.
+    /// Sends `request` to another node, because it failed on a damaged row of this node's `shard`.
     async fn call_other_replica<R: ShardRequest>(
         &self,
         request: &R,
@@ -344,7 +359,9 @@ impl Shards {
     ) -> Result<R::Output, Problem> {
         let routed = match &self.0.replicas {
             Replicas::Cluster(remote) => {
-                // The other replica must be as recent as this one, which has passed any read barrier.
+                // This node's replica has already passed the read barrier, if the request needed
+                // one. The other replica therefore needs no barrier, but must have applied as much
+                // as this one.
                 let index = shard.stored_index(shard.group()).unwrap_or(shard.applied_index());
                 remote.local().require_index(shard.group(), index);
                 let encode = || rpc::encode(request);
@@ -379,7 +396,8 @@ impl Shards {
         }
     }
 
-    /// Returns `None` unless the planted bug is active that reads any slot from the local tables.
+    /// Implements a bug that is planted deliberately for testing: it reads any slot from the local
+    /// tables. Returns `None` unless that bug is active.
     fn planted_replica(&self, slot: u16) -> Option<LocalShard> {
         if !planted::bug(planted::Bug::UnheldShardReadsEmpty) {
             return None;
@@ -416,21 +434,25 @@ impl Shards {
             };
             let barrier = self.0.router.read_barrier_since(read.slot, since).await;
             barrier.map_err(|error| problems::from_route(&error))?;
-            // The barrier may have applied a split, so look the replica up again.
+            // While this node waited for the barrier, its replica may have applied a split. Look
+            // the replica up again, this time without a barrier.
             read.read_barrier = false;
         }
     }
 
-    /// Returns whether this node answers the request `name` for other nodes, or has registered
-    /// none, as in unit tests. [`Shards::call`] asserts this, because a missing registration would
-    /// otherwise go unnoticed until a cluster has more nodes than replicas.
+    /// Returns whether this node answers the request `name` for other nodes. It is also `true` if
+    /// no request is registered at all, as in unit tests.
+    ///
+    /// [`Shards::call`] asserts this. As long as every node holds every shard, all requests are
+    /// answered locally, so a missing registration would go unnoticed until a cluster has more
+    /// nodes than replicas.
     pub fn is_registered(&self, name: &str) -> bool {
         let registered = self.0.registered.read();
         registered.is_empty() || registered.contains(name)
     }
 }
 
-/// Logs a storage error with the query and the shard that met it.
+/// Logs a storage error, together with the name of the query and the shard in which it occurred.
 fn read_failed(name: &str, shard: &LocalShard, error: &StoreError) -> Problem {
     let span = tracing::error_span!("query", name, shard = shard.group().0);
     span.in_scope(|| problems::from_store(error))

@@ -1,5 +1,5 @@
-//! Lists the rows of a shard that refer to other shards, so that they can be mended after a repair
-//! has set some shards back.
+//! Lists the rows of a shard that refer to other shards. After a repair has rolled some shards
+//! back, the list is used to find the references that need fixing.
 
 use bytes::Bytes;
 use chat::{AssetId, ConversationId, ConversationKind, Device, ListTarget, Seq, UserId};
@@ -15,22 +15,24 @@ use crate::state::corrupt_row;
 /// The most rows that one query reads.
 const PAGE_ROWS: usize = 1024;
 
-/// What one row expects of another shard.
+/// A cross-shard reference: a condition that one row expects to hold in another shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reference {
-    /// The user has an account, whose list has the conversation.
+    /// A membership expects that the user has an account, and that the user's list has the
+    /// conversation.
     Member(UserId, ConversationId, ListTarget),
-    /// What the user's list says of the conversation is true.
+    /// The user's list entry matches the actual state of the conversation.
     ListEntry(UserId, ConversationId),
-    /// The conversation has reached this seq, at which a device, push registration or list entry of
-    /// the user is.
+    /// One of the user's devices, push registrations or list entries is at this seq, and expects
+    /// that the conversation has reached it.
     DeliveryCursor(UserId, ConversationId, Seq),
     /// The asset is granted to the conversation.
     Attachment(AssetId, ConversationId),
 }
 
 impl Reference {
-    /// Returns the slots of both ends.
+    /// Returns the slots at both ends of the reference: that of the referring row, and that of the
+    /// data it refers to.
     pub fn slots(&self) -> [u16; 2] {
         match self {
             Self::Member(user, id, _)
@@ -41,7 +43,8 @@ impl Reference {
     }
 }
 
-/// Reads references from the key `from` on. The query for the first slot begins a scan of all shards.
+/// Reads a page of references, starting at the key `from`. To scan all shards, start with the query
+/// for the first slot.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ListReferences {
     slot: u16,
@@ -85,7 +88,8 @@ impl Query for ListReferences {
             };
             let parsed = keys::parse(&key).map_err(corrupt_row)?;
             from = match parsed {
-                // Most rows are of these kinds. Skip all of them in the slot.
+                // Most rows are of these kinds. Instead of visiting each one, jump past all rows of
+                // this kind in this slot.
                 Key::Message(..)
                 | Key::UnreadBlock(..)
                 | Key::MessageRef(..)

@@ -1,9 +1,12 @@
-//! A node's proof that it is still a member of its cluster.
+//! The membership lease: a node's proof that it is still a member of its cluster.
 //!
-//! A repair removes unreachable nodes and continues their shards elsewhere. Those nodes may return,
-//! or may never have stopped, and together they are a quorum of the old shard. So a node serves
-//! nothing until the metadata group has confirmed it as a member, and it acknowledges writes only
-//! while that confirmation is recent. A repair waits until all confirmations have run out.
+//! A repair removes unreachable nodes and continues their shards on other nodes. The removed nodes
+//! may come back, or may never have stopped. Together they form a quorum of the old shard, so they
+//! could go on committing writes that the repaired cluster never sees.
+//!
+//! To prevent this, a node serves nothing until the metadata group has confirmed it as a member,
+//! and it acknowledges writes only while that confirmation is recent. A repair waits until all
+//! confirmations have expired.
 
 use std::time::Duration;
 
@@ -14,21 +17,26 @@ use tokio::time::{Instant, sleep, timeout};
 use super::router::{ROUTE_TIMEOUT, RouteError, UNAVAILABLE};
 use crate::meta::MetaClient;
 
-/// How long a confirmation lasts. Far longer than an election in the metadata group.
+/// How long a confirmation of membership stays valid. This is far longer than an election in the
+/// metadata group takes.
 const DURATION: Duration = Duration::from_secs(20);
 const RENEW_INTERVAL: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a request waits for a confirmation, as when the node has just started.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// When the latest confirmation was requested. Cheap to clone.
+/// This node's lease, stored as the time at which its latest confirmation was requested. Cheap to
+/// clone.
 #[derive(Clone, Default)]
 pub struct MembershipLease(watch::Sender<Option<Instant>>);
 
 impl MembershipLease {
-    /// This long after its removal is committed, a node acknowledges nothing more. The lease is
-    /// checked when a write is submitted, which may be acknowledged `ROUTE_TIMEOUT` later. One more
-    /// second covers the drift of clocks.
+    /// How long a node may still acknowledge writes after its removal from the cluster is
+    /// committed.
+    ///
+    /// The node checks its lease when a write is submitted, but may acknowledge the write up to
+    /// `ROUTE_TIMEOUT` later. The delay includes that time, and one more second to cover clock
+    /// drift.
     pub const FENCING_DELAY: Duration =
         DURATION.saturating_add(ROUTE_TIMEOUT).saturating_add(Duration::from_secs(1));
 
@@ -54,8 +62,9 @@ impl MembershipLease {
         if self.is_valid() { Ok(()) } else { Box::pin(self.wait_until_valid()).await }
     }
 
-    /// Waits briefly for the first confirmation, which reads that may be stale need: a removed node
-    /// that restarts on its old disk must not serve its abandoned history.
+    /// Waits briefly for the first confirmation since the node started. Even reads that may be
+    /// stale need it, because a removed node that restarts on its old disk must not serve its
+    /// abandoned history.
     pub(crate) async fn require_confirmed_once(&self) -> Result<(), RouteError> {
         let was_confirmed = self.0.borrow().is_some();
         if was_confirmed { Ok(()) } else { Box::pin(self.wait_until_valid()).await }

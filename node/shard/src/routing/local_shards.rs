@@ -1,12 +1,15 @@
 //! Tracks the shards that this node serves from its own replicas.
 //!
-//! A shard is *placed* on the nodes that the cluster config names. A node *serves* it if it is
-//! among [`ClusterConfig::serving_replicas`] and its replica has state, so a replica that is still
-//! being copied runs without being served. A served shard is *held*, and can be read, unless the
-//! replica is behind what this node has seen on another.
+//! Three terms describe a node's relation to a shard:
+//! * The shard is *placed* on the nodes that the cluster config names.
+//! * A node *serves* the shard if the node is among [`ClusterConfig::serving_replicas`] and its
+//!   replica has state. A replica that is still being copied is running, but is not served.
+//! * A node *holds* a shard that it serves, and can read it, unless its replica is behind what the
+//!   node has seen on another replica.
 //!
 //! A split gives the new shard a higher group id than its parent, and continues the parent's log
-//! indexes. Comparing two groups that have had the same slot therefore tells which is the newer.
+//! indexes. If two groups have had the same slot, the one with the higher id is therefore the
+//! newer.
 //!
 //! Invariants:
 //! * A shard that is not held never reads as empty. The only way to read a shard's rows is a
@@ -95,14 +98,14 @@ impl LocalShard {
         self.0.slots.clone()
     }
 
-    /// Returns the log index up to which the replica has published its events. Its rows may be one
-    /// batch ahead.
+    /// Returns the log index up to which the replica has published its events. The stored rows may
+    /// already include one more batch of entries.
     pub fn applied_index(&self) -> u64 {
         self.0.applied_index.load(Ordering::Acquire)
     }
 
-    /// Returns the bytes of messages that were stored, less those erased, since this handle was
-    /// created. The shard's leader adds them to the size that it last scanned.
+    /// Returns the bytes of messages that were stored since this handle was created, minus those
+    /// erased. The shard's leader adds this to the size from its last scan.
     pub fn growth_bytes(&self) -> i64 {
         self.0.growth_bytes.load(Ordering::Relaxed)
     }
@@ -116,9 +119,11 @@ impl LocalShard {
         Ok(&self.0.active)
     }
 
-    /// Like [`Self::active_index`], but leaves out the conversations whose rows are lost, now and
-    /// for all later calls. It is meant for a shard without another replica, where one bad block
-    /// would otherwise fail the conversation list of every user.
+    /// Like [`Self::active_index`], but omits the conversations whose rows were lost to damage.
+    /// They also stay omitted in all later calls.
+    ///
+    /// It is meant for a shard that has no other replica. There, one bad block on disk would
+    /// otherwise make the conversation list of every user fail.
     ///
     /// # Errors
     /// On a storage error other than damage.
@@ -153,12 +158,13 @@ impl Deref for LocalShard {
 /// Whether this node can read a slot itself.
 pub(crate) enum Holding {
     Local(LocalShard),
-    /// The replica has not yet applied what this node has seen on another.
+    /// This node's replica has not yet applied what this node has already seen on another replica.
     Behind,
     NotLocal,
 }
 
-/// The replicas on this node. Learns of them as a [`ShardListener`]. Cheap to clone.
+/// The set of shard replicas on this node. It is a [`ShardListener`], which is how it learns of
+/// them. Cheap to clone.
 #[derive(Clone)]
 pub struct LocalShards(Arc<Shared>);
 
@@ -168,8 +174,8 @@ struct Shared {
     owners: SlotOwners,
     dormancy: DormancyLimits,
     state: RwLock<State>,
-    /// For each group, the latest moment that a successful read barrier has covered, and the group's
-    /// slots then. It bounds how stale this node's reads of the group can be.
+    /// For each group, the latest moment that a successful read barrier has covered, and the slots
+    /// that the group had then. This bounds how stale this node's reads of the group can be.
     last_barriers: Mutex<BTreeMap<GroupId, (Moment, Range<u16>)>>,
     /// Notified whenever the served shards may have changed.
     changed: watch::Sender<()>,
@@ -195,12 +201,14 @@ impl State {
         *min_index = index.max(*min_index);
     }
 
-    /// Entry 0 only lists a new group's members, so a replica that has no later one has no state.
+    /// Returns whether this node serves `shard`. Log entry 0 only lists a new group's members, so a
+    /// replica that has applied no later entry has no state and is not served.
     fn is_served(&self, shard: &LocalShard) -> bool {
         self.placed.get(&shard.group()) == Some(&true) && shard.applied_index() > 0
     }
 
-    /// Returns the served replica that has `slot`. While a split is published, two may have it.
+    /// Returns the served replica that has `slot`. While a split is being published, two replicas
+    /// may have the slot at the same time.
     fn served(&self, slot: u16, owner: GroupId) -> Option<&LocalShard> {
         let has_slot = |shard: &&LocalShard| shard.0.slots.contains(&slot);
         let shard = self.replicas.get(&owner).filter(has_slot);
@@ -237,7 +245,9 @@ impl LocalShards {
             let is_placed = config.serving_replicas(group).contains(&self.0.node);
             let was_placed = state.placed.insert(group, is_placed) == Some(true);
             if let Some(shard) = state.replicas.get(&group).filter(|_| was_placed && !is_placed) {
-                // The rows, which queries have read, may be one batch ahead of the published index.
+                // The shard is no longer placed on this node, so later reads go to other replicas,
+                // which must not be behind what this node has read. Use the stored index, because
+                // the rows that queries have read may be one batch ahead of the published index.
                 let stored = shard.stored_index(group).unwrap_or(0);
                 let seen = stored.max(shard.applied_index());
                 state.raise_min_index(group, seen);
@@ -252,8 +262,10 @@ impl LocalShards {
         let Some(owner) = self.0.owners.owner(slot) else { return Holding::NotLocal };
         let state = self.0.state.read();
         let Some(shard) = state.served(slot, owner) else { return Holding::NotLocal };
-        // A new group continues its parent's indexes, so a parent that lags behind the split is
-        // below any index of the owner.
+        // The local replica may be the parent of the slot's owner, and may not have applied the
+        // split yet. A group that is split off continues its parent's log indexes, so such a parent
+        // is below any index that was seen on the new owner. Requiring the owner's index too makes
+        // it count as behind.
         let min_index = if shard.group() <= owner {
             state.min_index(shard.group()).max(state.min_index(owner))
         } else {
@@ -266,11 +278,12 @@ impl LocalShards {
         }
     }
 
-    /// Returns whether this node can read `slot` for another node, which knows `group` as its owner
-    /// and has seen that group at `min_index`.
+    /// Returns whether this node can read `slot` on behalf of another node. That node believes that
+    /// `group` owns the slot, and has seen that group at log index `min_index`.
     pub(crate) fn holding_for_peer(&self, slot: u16, group: GroupId, min_index: u64) -> Holding {
         match self.0.state.read().served(slot, group) {
-            // A group that was split off has every entry of its parent that concerns its slots.
+            // The local replica was split off from the group that the peer named. It includes all
+            // entries of that parent that concern its slots, so it cannot be behind the peer.
             Some(shard) if shard.group() > group => Holding::Local(shard.clone()),
             Some(shard) if shard.group() == group && shard.applied_index() >= min_index => {
                 Holding::Local(shard.clone())
@@ -318,20 +331,21 @@ impl LocalShards {
         self.0.state.read().min_index(group)
     }
 
-    /// From now on, reads only replicas that have applied `group` up to `index`.
+    /// Makes this node read `group`, from now on, only from replicas that have applied it up to
+    /// `index`.
     pub(crate) fn require_index(&self, group: GroupId, index: u64) {
         self.0.state.write().raise_min_index(group, index);
     }
 
     /// Records that another node has applied `group` up to `index`, and that the group has `slots`.
-    /// Must be called before anything that was read there is used.
+    /// Must be called before any data that was read from that node is used.
     pub fn observe(&self, group: GroupId, slots: &Range<u16>, index: u64) {
         self.0.state.write().raise_min_index(group, index);
         self.0.owners.learn_owner(group, slots);
     }
 
-    /// Records that a read barrier on `group` has succeeded, which began no earlier than `since`, and
-    /// after which the group had `slots`.
+    /// Records that a read barrier on `group` has succeeded. The barrier began no earlier than
+    /// `since`, and `slots` are the slots that the group had when it completed.
     pub(crate) fn record_barrier(&self, group: GroupId, slots: Range<u16>, since: Moment) {
         let mut barriers = self.0.last_barriers.lock();
         if barriers.get(&group).is_none_or(|(last, _)| *last < since) {
@@ -339,8 +353,10 @@ impl LocalShards {
         }
     }
 
-    /// Returns the latest moment that was [recorded](Self::record_barrier) for `slot` in `group`. The
-    /// group may have lost the slot in a split that this node does not know of.
+    /// Returns the latest moment that was [recorded](Self::record_barrier) for `slot` in `group`.
+    ///
+    /// A barrier counts only if the group still had `slot` at that time. The group may have lost
+    /// the slot in a split that this node does not know of.
     pub(crate) fn last_barrier(&self, group: GroupId, slot: u16) -> Option<Moment> {
         let barriers = self.0.last_barriers.lock();
         barriers.get(&group).filter(|(_, slots)| slots.contains(&slot)).map(|(since, _)| *since)
@@ -348,7 +364,8 @@ impl LocalShards {
 
     fn replace(&self, group: GroupId, slots: Range<u16>, index: u64) {
         let mut state = self.0.state.write();
-        // A split can be applied before the cluster config that announces it.
+        // A replica can apply a split before this node gets the cluster config that announces the
+        // new group. Until then, treat the new group as placed here if this node serves its parent.
         if !state.placed.contains_key(&group) {
             let mut replicas = state.replicas.values();
             let parent = replicas.find(|parent| parent.0.slots.contains(&slots.start));

@@ -54,7 +54,8 @@ pub trait PeerNetwork: Send + Sync + 'static {
         self.is_alive(node).then_some(Duration::ZERO)
     }
 
-    /// Returns the only direction that does not work. See [`PeerTransport::blocked_direction`].
+    /// If traffic with the node passes in only one direction, returns the direction that is
+    /// blocked. See [`PeerTransport::blocked_direction`].
     fn blocked_direction(&self, _node: u64) -> Option<Direction> {
         None
     }
@@ -65,7 +66,7 @@ pub trait PeerNetwork: Send + Sync + 'static {
     }
 
     /// Watches the IP addresses of the peers. See [`PeerTransport::watch_reached_addresses`]. The
-    /// default is empty and closed.
+    /// default implementation returns a closed watch with no addresses.
     fn watch_reached_addresses(&self) -> watch::Receiver<ReachedAddresses> {
         watch::Sender::default().subscribe()
     }

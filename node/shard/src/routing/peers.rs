@@ -35,7 +35,8 @@ use failures::decode_failure;
 pub use failures::encode_failure;
 pub use queries::bootstrap_status;
 
-/// Timeout for a forwarded command: the time its leader may hold it, plus network time.
+/// Timeout for a forwarded command. It covers the time for which the group's leader may keep the
+/// command waiting, plus network time.
 const FORWARD_TIMEOUT: Duration = Duration::from_millis(3500);
 const _: () = assert!(
     KEEPALIVE_TIMEOUT.as_millis() + FORWARD_TIMEOUT.as_millis() <= ATTEMPT_LIFETIME_MAX.as_millis(),
@@ -64,11 +65,13 @@ pub struct PeerClient {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct FailureSource {
     group: GroupId,
-    /// The kind of request, so that the failures of background jobs do not hide those of clients.
+    /// The kind of request. Log lines are rate limited separately for each kind, so that the
+    /// failures of background jobs do not hide those of client requests.
     span: Option<&'static str>,
 }
 
-/// Notes in the span of the current request where it has failed, for the log line that reports it.
+/// Records the group and peer at which the current request failed in the request's tracing span, so
+/// that the log line that reports the failure includes them.
 pub(crate) fn record_failure(group: GroupId, peer: Option<NodeId>) {
     let span = Span::current();
     span.record("shard", group.0);
@@ -105,9 +108,9 @@ impl PeerClient {
         loop {
             let config = config_rx.borrow_and_update().clone();
             if let (Some(config), Some(network)) = (config, self.network.get()) {
-                // Drop only nodes that were explicitly removed. With a stale config, an unlisted
-                // node may be a newer member, and perhaps the leader that will send the rest of the
-                // log.
+                // Drop only the nodes that were explicitly removed. This node's config may be
+                // stale, so a node that it does not list may have joined since. That node may even
+                // be the leader, from which this node must get the rest of the log.
                 let newly_removed = config.removed_nodes().filter(|node| forgotten.insert(*node));
                 newly_removed.for_each(|node| network.remove_peer(node.0));
                 for (node, member) in config.nodes.iter().filter(|(id, _)| **id != own_id) {
@@ -135,7 +138,8 @@ impl PeerClient {
         self.idle_time(node).filter(|_| !self.is_alive(node)).map(|time| time.as_secs())
     }
 
-    /// Returns the direction that does not work, if `node` is unreachable although the other does.
+    /// If `node` is unreachable because traffic passes in only one direction, returns the direction
+    /// that is blocked.
     pub fn blocked_direction(&self, node: u64) -> Option<Direction> {
         self.network.get()?.blocked_direction(node)
     }
@@ -150,8 +154,11 @@ impl PeerClient {
         self.network.wait().await.watch_reached_addresses()
     }
 
-    /// Logs that a `kind` of request to `group` has failed at the node `peer`, or found no node to
-    /// ask. An outage fails thousands, so most are only [recorded](record_failure).
+    /// Logs that a request of this `kind` to `group` has failed at the node `peer`. If `peer` is
+    /// `None`, there was no node to ask.
+    ///
+    /// An outage fails thousands of requests, so most failures are only [recorded](record_failure)
+    /// and not logged.
     pub(crate) fn log_failure(&self, kind: &str, group: GroupId, peer: Option<NodeId>) {
         let source = FailureSource { group, span: Span::current().metadata().map(Metadata::name) };
         let mut logged_at = self.failures_logged_at.lock();

@@ -15,7 +15,8 @@ const ATTEMPTS_MAX: usize = 2;
 pub struct ProposalResult {
     /// What the state machine has decided.
     pub outcome: Outcome,
-    /// An earlier attempt may have been applied, so a refusal may be caused by the command's own
+    /// Whether the command was proposed more than once. If so, an earlier attempt may have been
+    /// applied, and the retry may have been refused only because the command had already taken
     /// effect.
     pub retried: bool,
 }
@@ -37,8 +38,8 @@ pub async fn propose(
         match router.submit(slot, command.clone()).await {
             Ok(outcome) => return Ok(ProposalResult { outcome, retried: attempt > 0 }),
             Err(error) if error.certainty() == Certainty::Unknown => last_error = error,
-            // A definite failure of a retry says nothing about the first attempt, whose outcome
-            // stays unknown.
+            // A definite failure is returned as such only for the first attempt. If a retry fails,
+            // the first attempt may still have been applied, so the outcome stays unknown.
             Err(error) if attempt == 0 => return Err(problems::from_route(&error)),
             Err(_) => break,
         }
@@ -51,7 +52,8 @@ pub fn require_accepted(outcome: &Outcome) -> Result<(), Problem> {
     commit_info(outcome).map(drop)
 }
 
-/// Like [`require_accepted`], and returns what the command was assigned.
+/// Like [`require_accepted`], but also returns the values that the state machine assigned to the
+/// command.
 pub fn commit_info(outcome: &Outcome) -> Result<CommitInfo, Problem> {
     match outcome {
         Outcome::Accepted(info) | Outcome::Duplicate(info) => Ok(*info),

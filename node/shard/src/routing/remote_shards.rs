@@ -1,8 +1,9 @@
 //! Sends reads to the replicas of shards that this node does not hold.
 //!
-//! Each such shard has one *source*: the replica that is asked, at first the preferred leader. It
-//! is replaced when it fails or lags. Every request carries the highest log index that this node
-//! has seen, so a change of source never moves a read back in time.
+//! For each such shard, the node sends its reads to one replica, called the *source*. At first this
+//! is the shard's preferred leader. The node chooses another source when the current one fails or
+//! lags. Every request carries the highest log index that this node has seen, so a change of source
+//! never makes a read return older data.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,8 +27,10 @@ use super::rpc;
 
 /// The name of the request that only runs a read barrier.
 pub(crate) const READ_BARRIER: &str = "read_barrier";
-/// How long a reachable replica may take for a read before the next is asked too. Longer than a
-/// failover, during which no replica can complete a read barrier.
+/// How long to wait for a reachable replica to answer a read before also asking the next replica.
+///
+/// The delay is longer than a failover takes. During a failover no replica can complete a read
+/// barrier, so asking another one would not help.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// How often to check that a replica that has not answered yet is still reachable.
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -38,7 +41,7 @@ pub(crate) const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a replica may be behind before another is read instead.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Precedes an encoded request.
+/// The header that precedes an encoded request.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct RequestHeader {
     pub(crate) slot: u16,
@@ -53,10 +56,11 @@ pub(crate) struct RequestHeader {
     simulated: rpc::SimulatedField,
 }
 
-/// Precedes an encoded result.
+/// The header that precedes an encoded result.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum ResponseHeader {
-    /// The replica had applied `index` after the read, which took `cpu_time`.
+    /// The replica has answered. `index` is the log index that it had applied after the read, and
+    /// `cpu_time` is the CPU time that the read took.
     Served { group: u32, slots: Range<u16>, index: u64, cpu_time: Duration },
     /// The node does not hold the slot, lags, or could not complete the read barrier.
     Unavailable,
@@ -77,7 +81,7 @@ pub struct ShardRead<'a> {
 
 /// Where a read is answered.
 pub enum Routed {
-    /// The caller reads this replica, after a read barrier if it needs one.
+    /// The caller must read this local replica itself, after a read barrier if the read needs one.
     Local(LocalShard),
     /// Another node has answered with this encoded result.
     Remote(Bytes),
@@ -125,11 +129,12 @@ impl RemoteShards {
         self.sources.lock().insert(group, node);
     }
 
-    /// Finds a replica for `read`, and sends it there unless it is this node's.
+    /// Finds a replica for `read`. If that replica is on another node, sends the read to it. If it
+    /// is on this node, returns it to the caller.
     ///
     /// # Errors
-    /// `Unavailable` if no replica answers by `deadline`, or sooner if none is reachable, or if
-    /// the read needs a barrier and no quorum is reachable.
+    /// `Unavailable` if no replica answers by `deadline`. The error comes sooner if no replica is
+    /// reachable, or if the read needs a barrier and no quorum is reachable.
     pub async fn route(
         &self,
         read: &ShardRead<'_>,
@@ -148,7 +153,9 @@ impl RemoteShards {
             }
             let group = self.owners.owner(read.slot).ok_or(UNAVAILABLE)?;
             let candidates = self.candidates(group);
-            // This node's own replica may be about to apply its first entry.
+            // If this node is among the serving replicas, keep trying even when no other node is
+            // reachable. Its own replica may be about to apply its first entry, and can then
+            // answer.
             let may_become_local =
                 !read.is_damaged_here && self.owners.serving_replicas(group).contains(&self.node);
             if candidates.is_empty() && !may_become_local {
@@ -170,8 +177,8 @@ impl RemoteShards {
         Err(UNAVAILABLE)
     }
 
-    /// Sends `read` to one of `candidates` after another, and returns the first answer. A slow one
-    /// may still answer after the next has been asked.
+    /// Sends `read` to each of `candidates` in turn, and returns the first answer. A slow replica
+    /// may still answer after the next one has been asked.
     async fn ask_any(
         &self,
         candidates: Vec<NodeId>,
@@ -258,8 +265,8 @@ impl RemoteShards {
         };
         cost::charge_cpu(cpu_time);
         let served = GroupId(served);
-        // The answer is from a new group that this node's cluster config lacks. Accepting it would
-        // route later reads to a group whose replicas are unknown.
+        // The answer comes from a new group that is not yet in this node's cluster config.
+        // Accepting it would route later reads to a group whose replicas are unknown.
         if self.owners.serving_replicas(served).is_empty() {
             return Ok(None);
         }
@@ -271,8 +278,8 @@ impl RemoteShards {
         Ok(Some(response.slice_ref(result)))
     }
 
-    /// Makes the replica after `failed` the source of `group`, so that the next read does not wait
-    /// for the same failure.
+    /// Replaces `failed` as the source of `group` with the next replica, so that the next read does
+    /// not have to wait for that node to fail again.
     pub fn skip_source(&self, group: GroupId, failed: NodeId) {
         let candidates = self.candidates(group);
         if candidates.first() == Some(&failed)

@@ -1,6 +1,8 @@
-//! Asks other nodes for the Raft status of their replicas. Routing finds the leader of a remote
-//! shard this way, the remote event stream notices a source that lags, and the cluster API and the operations
-//! port report on such shards.
+//! Asks other nodes for the Raft status of their replicas.
+//!
+//! Routing uses this to find the leader of a remote shard. The remote event stream uses it to
+//! notice that the replica that it polls is lagging. The cluster API and the operations port use it
+//! to report on remote shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -58,8 +60,8 @@ impl ReplicaStatus {
         }
     }
 
-    /// Returns the leader, unless the reporting node is in a minority, where it may not have heard
-    /// of a newer one.
+    /// Returns the reported leader, or `None` if the reporting node cannot reach a majority. Such a
+    /// node may not have heard of a newer leader.
     pub(crate) fn effective_leader(&self) -> Option<NodeId> {
         self.leader.filter(|_| self.has_quorum)
     }
@@ -82,15 +84,15 @@ impl RemoteReports {
         rounds.previous = std::mem::replace(&mut rounds.latest, reports);
     }
 
-    /// Returns the leader of `group` if it has a quorum, and the term.
+    /// Returns the leader and the term of `group`. The leader is `None` unless it has a quorum.
     pub fn leader(&self, group: GroupId) -> (Option<NodeId>, u64) {
         let rounds = self.0.lock();
         let best = best_report(&rounds.latest, group);
         best.map_or((None, 0), |best| (best.effective_leader(), best.term))
     }
 
-    /// If the first of `candidates` lags, returns one that does not. A replica lags if it has not
-    /// applied what another had applied a round earlier.
+    /// If the first of `candidates` lags, returns a candidate that does not. A replica lags if it
+    /// has not yet applied what another replica had applied one polling round earlier.
     pub fn replacement(&self, group: GroupId, candidates: &[NodeId]) -> Option<NodeId> {
         let rounds = self.0.lock();
         let earlier = rounds.previous.iter().filter(|report| report.group == group);
@@ -149,7 +151,8 @@ pub async fn fetch_all(peers: &PeerClient, replicas: Vec<(NodeId, GroupId)>) -> 
     join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// Returns the best informed of the `reports` on `group`: the current leader's if there is one.
+/// Returns the most authoritative of the `reports` on `group`, which is the current leader's if
+/// there is one.
 pub fn best_report(reports: &[ReplicaStatus], group: GroupId) -> Option<&ReplicaStatus> {
     reports.iter().filter(|report| report.group == group).max_by_key(|report| {
         let is_leader = report.leader == Some(report.node);

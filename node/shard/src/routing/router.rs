@@ -1,5 +1,5 @@
-//! Routes a command from its slot to the owning shard and that shard's leader, with at most one
-//! forward.
+//! Routes a command to the leader of the shard that owns its slot. The command is forwarded to
+//! another node at most once.
 //!
 //! The router never retries a command that may have taken effect. A command that was certainly not
 //! proposed is retried until its deadline. If the outcome is uncertain, the result is `Unknown`,
@@ -36,13 +36,16 @@ pub use raft_router::RaftRouter;
 pub use receipts::Receipt;
 use receipts::ReceiptQueue;
 
-/// How many times a refused command is charged. Every replica writes it to its log, but no storage
-/// quota covers it.
+/// If the state machine refuses a command, its proposer is charged this many times the usual
+/// amount. Every replica still writes a refused command to its log, but no storage quota limits
+/// such commands.
 const REFUSED_COMMAND_WEIGHT: usize = 16;
-/// What is charged for each member that a command adds. The shard then sends a command of its own to
-/// the shard of each, and another when the member leaves or the group is deleted.
+/// The bytes that the proposer is charged for each member that its command adds.
+///
+/// The charge covers follow-up work: the conversation's shard sends a command of its own to each
+/// new member's shard, and another when the member leaves or the group is deleted.
 const ADDED_MEMBER_BYTES: usize = 4 << 10;
-/// What is charged for a receipt: about its encoded size.
+/// The bytes that are charged for a receipt, which is about its encoded size.
 const RECEIPT_BYTES: usize = 64;
 
 /// Why a command produced no outcome.
@@ -100,7 +103,8 @@ impl RouteError {
         match self {
             Self::Overloaded { retry_after } | Self::Unavailable { retry_after } => *retry_after,
             Self::DiskFull { .. } => LOW_DISK_RETRY_DELAY,
-            // Only an operator can help, and each attempt costs the shard its caches.
+            // The delay is long because only an operator can fix a damaged row, and each attempt
+            // makes the shard drop its caches.
             Self::Unreadable => Duration::from_secs(2),
             Self::Unknown | Self::Stopped => Duration::from_millis(50),
         }
@@ -115,8 +119,10 @@ pub type ReceiptResults = BoxFuture<'static, Vec<Result<(Outcome, Duration), Rou
 
 /// The implementation behind a [`Router`]: [`RaftRouter`] in production, fakes in tests.
 pub trait RouterBackend: Send + Sync + 'static {
-    /// Submits `command` to the shard that owns `slot`. It is enqueued before this returns, so
-    /// commands for one slot are proposed in call order while this node knows their leader.
+    /// Submits `command` to the shard that owns `slot`.
+    ///
+    /// The command is enqueued before this function returns. As long as this node knows the shard's
+    /// leader, commands for one slot are therefore proposed in the order of the calls.
     fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture;
 
     /// Like `submit`, but commands for one slot that share `order` also keep their order across
@@ -126,7 +132,8 @@ pub trait RouterBackend: Send + Sync + 'static {
         self.submit(slot, command)
     }
 
-    /// Submits receipts that were in one shard when they were grouped, as one command.
+    /// Submits `receipts` as one command. They all belonged to the same shard when the caller
+    /// grouped them.
     fn submit_receipts(&self, receipts: Vec<(ConversationId, chat::Command)>) -> ReceiptResults {
         let submit = |(id, command): (ConversationId, _)| {
             self.submit(id.slot(), proto::encode_conversation_command(id, &command))
@@ -139,8 +146,8 @@ pub trait RouterBackend: Send + Sync + 'static {
     /// was acknowledged before the call.
     fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>>;
 
-    /// Like `read_barrier`, for the writes that were acknowledged before `since`. It shares any barrier
-    /// on the shard that has begun after that.
+    /// Like `read_barrier`, but covers only the writes that were acknowledged before `since`. It
+    /// can therefore reuse any barrier on the shard that began after `since`.
     fn read_barrier_since(
         &self,
         slot: u16,
@@ -161,14 +168,16 @@ pub trait RouterBackend: Send + Sync + 'static {
         false
     }
 
-    /// Like `read_barrier`, but resolves only once this node's own replica has applied those writes.
-    /// Fails if it has none.
+    /// Like `read_barrier`, but resolves only once this node's own replica has applied the
+    /// acknowledged writes. Fails if this node has no replica of the shard.
     fn local_read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
         self.read_barrier(slot)
     }
 
-    /// Returns the slot after the last one of the shard that owns `slot`. Called after a read
-    /// barrier on `slot`, it bounds the slots that the barrier covered, even across a split.
+    /// Returns the exclusive end of the slot range of the shard that owns `slot`.
+    ///
+    /// If it is called after a read barrier on `slot`, the barrier covered all slots up to that
+    /// end, even if the shard was split.
     fn shard_end(&self, slot: u16) -> u16 {
         let _ = slot;
         chat::SLOTS
@@ -188,8 +197,8 @@ fn refuse(refusal: Refusal) -> OutcomeFuture {
 
 /// A handle to the node's router. Cheap to clone.
 ///
-/// Every request reaches a shard through it. It refuses an oversized command as the shard would,
-/// without proposing it.
+/// Every request reaches a shard through the router. The router refuses an oversized command
+/// without proposing it, with the same refusal that the shard would return.
 #[derive(Clone)]
 pub struct Router {
     backend: Arc<dyn RouterBackend>,
@@ -197,7 +206,8 @@ pub struct Router {
 }
 
 impl Router {
-    /// Wraps `backend` with the size checks and the charging.
+    /// Creates a router that passes commands to `backend`, after checking their size and charging
+    /// their cost to the requester.
     pub fn new(backend: Arc<dyn RouterBackend>) -> Self {
         Self { backend, receipts: Arc::default() }
     }
@@ -227,8 +237,8 @@ impl Router {
         charge_command(command.len(), self.backend.submit_ordered(order, id.slot(), command))
     }
 
-    /// Proposes a receipt within 200 ms, together with others. It keeps no order with any command, and
-    /// is submitted even if the future is dropped.
+    /// Proposes a receipt within 200 ms, batched with other receipts. It is not ordered relative to
+    /// any other command, and is submitted even if the future is dropped.
     pub fn submit_receipt(&self, receipt: Receipt) -> OutcomeFuture {
         if let Err(refusal) = receipt.command.check_size() {
             return refuse(refusal);
@@ -291,7 +301,8 @@ impl Router {
         groups
     }
 
-    /// Returns whether this node had applied all acknowledged writes to `slot` at most `age` ago.
+    /// Returns whether, at some time within the last `age`, this node is known to have applied all
+    /// acknowledged writes to `slot`.
     pub fn is_fresh_within(&self, slot: u16, age: Duration) -> bool {
         self.backend.fresh_at(slot).is_some_and(|at| at.elapsed() <= age)
     }

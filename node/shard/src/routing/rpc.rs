@@ -32,7 +32,8 @@ use transport::peer::{PeerError, code};
 
 use super::peers::{NOT_READY, PeerClient};
 
-/// Enough for most requests, so that their buffer need not grow.
+/// The initial size of an encoding buffer. It is enough for most requests, so the buffer rarely has
+/// to grow.
 const INITIAL_BUFFER_BYTES: usize = 256;
 
 /// A request to one node. The request and its response must each be smaller than 8 MiB encoded.
@@ -82,7 +83,8 @@ impl RpcHandlers {
         assert!(previous.is_none(), "two requests are named `{name}`");
     }
 
-    /// Counts a request and passes it to its handler. Fails with `not_ready` while there is none.
+    /// Counts a request and passes it to its handler. Fails with `not_ready` if no handler is
+    /// registered for it yet.
     pub fn dispatch(&self, from: NodeId, name: &str, body: Bytes) -> ResponseFuture {
         let handler = self.0.read().get(name).cloned();
         let Some(handler) = handler else {
@@ -93,8 +95,10 @@ impl RpcHandlers {
         (handler.respond)(from, body)
     }
 
-    /// Returns a guard that removes all handlers when it is dropped. Handlers refer to the peer
-    /// network, which refers to them, so they would otherwise keep a stopped node's tables open.
+    /// Returns a guard that removes all handlers when it is dropped.
+    ///
+    /// The handlers refer to the peer network, and the peer network refers to the handlers. Without
+    /// the guard, this reference cycle would keep the tables of a stopped node open.
     pub fn clear_on_drop(&self) -> ClearHandlers {
         ClearHandlers(self.clone())
     }
@@ -168,8 +172,8 @@ pub(crate) fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u
     Some((value, bytes.get(deserializer.decoder().position()..)?))
 }
 
-/// A field that only the [simulated next release](runtime::upgrade::simulated_release) sends. With
-/// `#[serde(skip_deserializing)]`, it is unknown to every receiver.
+/// A field that only the [simulated next release](runtime::upgrade::simulated_release) sends. Mark
+/// it with `#[serde(skip_deserializing)]`, so that every receiver treats it as an unknown field.
 #[cfg(feature = "testing")]
 #[derive(Clone, Copy, Default, Serialize)]
 pub(crate) struct SimulatedField(bool);
@@ -181,7 +185,8 @@ impl SimulatedField {
     }
 }
 
-/// For `#[serde(with)]`: encodes [`Bytes`] with one copy, where a `Vec<u8>` takes a call per byte.
+/// A module for `#[serde(with)]` that encodes [`Bytes`] with a single copy. By default, serde would
+/// encode a `Vec<u8>` with one call per byte.
 pub mod raw_bytes {
     use bytes::Bytes;
     use serde::{Deserialize as _, Deserializer, Serializer};
@@ -243,7 +248,8 @@ mod tests {
         }
     }
 
-    /// The schema describes types. This fails if the library starts to encode them differently.
+    /// The schema check covers only the types. This test fails if the CBOR library starts to encode
+    /// the same types differently.
     #[test]
     fn encoding_is_stable() {
         #[derive(Serialize)]

@@ -1,13 +1,14 @@
-//! How version 0.2 kept conversation lists correct, as far as a cluster needs it below feature level 3
-//! (decision 0096).
+//! Keeps conversation lists correct in the way that version 0.2 did. A cluster needs this below
+//! feature level 3 (decision 0096).
 //!
-//! Version 0.2 woke no list entries. A changed conversation was marked as *active* with one row, and a
-//! request asked every shard for the user's active conversations. This module writes those rows, and
-//! keeps the in-memory index that answers the question. The index may name too much, such as a member
-//! who has left, but never too little.
+//! Version 0.2 did not wake list entries. A changed conversation was marked as *active* with one
+//! row, and a request asked every shard for the user's active conversations. This module writes
+//! those rows, and keeps the in-memory index that answers such requests. The index may have extra
+//! entries, such as a member who has left, but never lacks one.
 //!
-//! From level 3 on, a conversation's next command replaces its mark by wakes (`super::dormancy`).
-//! `crate::read::conversation_lists::activity_0_2` sends that command, and has the readers' side.
+//! From level 3 on, the next command of a conversation removes its mark and wakes its list entries
+//! instead (`super::dormancy`). `crate::read::conversation_lists::activity_0_2` sends such a
+//! command, and also contains the code that reads the index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -143,8 +144,10 @@ impl ActiveIndex {
         }
     }
 
-    /// Adds the active conversations in the tables, unless that has been done. Batches go on meanwhile.
-    /// If it `skips_lost_rows`, the conversations that cannot be read are left out.
+    /// Loads the active conversations from the tables into the index, unless that has been done.
+    /// Batches continue to be applied meanwhile.
+    ///
+    /// With `skips_lost_rows`, the conversations that cannot be read are omitted.
     pub(crate) fn load(
         &self,
         reader: &ShardReader,
@@ -176,7 +179,8 @@ impl ActiveIndex {
     ) -> Result<(), StoreError> {
         let members = reader.members(id)?.keys().map(UserHash::new).collect();
         let mut state = self.state.lock();
-        // Under the lock, so that a batch that deletes the row finds the conversation here.
+        // Hold the lock from the check of the row until the insert. If a batch deletes the row
+        // after the check, it will then find the conversation in the index and remove it.
         if reader.activity(id)?.is_some() {
             state.insert(id, members);
         }
@@ -190,7 +194,8 @@ impl ActiveIndex {
         from_member.take_while(|(other, _)| *other == member).map(|(_, id)| *id).collect()
     }
 
-    /// Returns the active conversations after `after`, until they have `members_max` members together.
+    /// Returns a page of the active conversations whose ids follow `after`. The page ends once its
+    /// conversations have at least `members_max` members in total.
     pub(crate) fn page(
         &self,
         after: Option<ConversationId>,

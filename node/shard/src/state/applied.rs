@@ -26,7 +26,7 @@ impl Default for OutboxCounters {
     }
 }
 
-/// Which events a shard's feed has: those numbered `trimmed + 1 ..= last`.
+/// The range of events that a shard's event feed holds: those numbered `trimmed + 1 ..= last`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedBounds {
     pub last: u64,
@@ -108,8 +108,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<AppliedRow, FatalError> {
     let row = row::decode_applied(bytes).map_err(corrupt)?;
     let slots = row::owned_slots(&row).map_err(corrupt)?;
     let position = Position { term: row.term, node: row.node, index: row.index };
-    // The first log entry is a membership entry, so a state without a membership has applied
-    // nothing.
+    // A group's first log entry is always a membership entry. A row without a membership therefore
+    // belongs to a group that has applied nothing.
     let is_empty = row.membership.is_empty() && (row.term, row.node, row.index) == (0, 0, 0);
     let applied =
         AppliedState { position: (!is_empty).then_some(position), membership: row.membership };

@@ -1,5 +1,5 @@
-//! Steps through the commands of a batch, so that applying can pause between any two of them and go
-//! on on another thread. Nothing is visible before the whole batch is written.
+//! Applies the commands of a batch one at a time, so that applying can pause between any two of
+//! them and resume on another thread. Nothing is visible before the whole batch is written.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::pending_batch::PendingBatch;
 enum Response {
     Single(MeteredResponse),
     Receipts(Vec<MeteredResponse>),
-    /// For the command of a simulated release.
+    /// The response to a command of the simulated next release, which upgrade tests use.
     Empty,
 }
 
@@ -31,7 +31,8 @@ pub(super) struct OpenEntry {
     level: u32,
     wants_outcomes: bool,
     commands: VecDeque<Bytes>,
-    /// The position of the next command, as [`NoOpRange`] counts.
+    /// The position of the next command within the entry, counted in the same way as in
+    /// [`NoOpRange`].
     position: u32,
     responses: Vec<Response>,
 }
@@ -70,25 +71,27 @@ impl OpenEntry {
 pub(super) struct ApplyRun {
     /// The entries that have not been opened.
     pub(super) entries: std::vec::IntoIter<CommittedEntry>,
-    /// The entry within which the run has paused.
+    /// The partly applied entry, if the run has paused in the middle of one.
     pub(super) paused: Option<OpenEntry>,
     pub(super) pending: PendingBatch,
-    /// Whether a proposer waits for any entry, and so is to be charged.
+    /// Whether a proposer waits for any of the entries. If so, it must be charged for their cost.
     pub(super) has_proposer: bool,
     pub(super) cpu_time: Duration,
-    /// The time that the commands took, and when the last one ended.
+    /// The total time that the commands have taken so far, and the time at which the last one
+    /// ended.
     elapsed: Duration,
     now: Instant,
-    /// How often the current thread had read table files when it took over the run.
+    /// The current thread's count of table file reads at the time that it took over the run.
     pub(super) file_reads_before: u64,
     responses: Vec<Vec<Response>>,
-    /// The commands that are left out, because they need a lost row.
+    /// The commands to skip, because they need a row that was lost to damage.
     pub(super) unreadable: BTreeSet<CommandPosition>,
-    /// The command that is being applied. It stays set if that fails.
+    /// The command that is being applied. If applying it fails, the field stays set, and so
+    /// identifies the command that failed.
     pub(super) current: Option<CommandPosition>,
 }
 
-/// The index of a command's entry, and its position there.
+/// The log index of a command's entry, and the command's position within that entry.
 pub(super) type CommandPosition = (u64, u32);
 
 impl ApplyRun {
@@ -113,8 +116,10 @@ impl ApplyRun {
         file_reads_of_this_thread() != self.file_reads_before
     }
 
-    /// Applies the rest of `entry`. With a `time_slice`, it pauses once the run has taken so long or
-    /// has read a file, and before a command that may take long by itself.
+    /// Applies the rest of `entry`.
+    ///
+    /// With a `time_slice`, it pauses once the run has used up that time or has read a file. It
+    /// also pauses before a command that may be slow by itself.
     pub(super) fn apply_entry(
         &mut self,
         executor: &mut CommandExecutor,
@@ -145,7 +150,7 @@ impl ApplyRun {
                 }
                 Response::Receipts(responses)
             } else {
-                // A command writes about its own bytes.
+                // The size of a command approximates the bytes that it writes.
                 self.pending.charged_bytes += bytes.len();
                 Response::Single(self.apply_command(executor, &mut entry, command)?)
             };

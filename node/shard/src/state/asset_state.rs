@@ -18,7 +18,8 @@ use super::executor::CommandExecutor;
 use super::pending_batch::{PendingBatch, put_or_delete};
 use super::prefetch::read_row;
 
-/// The latest value of each asset, storage and grant epoch row that the batch changed.
+/// The latest value of each row that the batch changed: asset rows, storage usage rows and grant
+/// epoch rows.
 #[derive(Default)]
 pub(super) struct PendingAssetWrites {
     assets: BTreeMap<AssetId, Option<Asset>>,
@@ -66,7 +67,7 @@ impl CommandExecutor {
         let name_bytes = state.as_ref().map_or(0, |asset| asset.name.len());
         let applied = chat::apply_asset(&mut state, at, command);
         if state.is_none() {
-            // A file name must leave the disk like the text of a deleted message.
+            // A file name must be erased from the disk, like the text of a deleted message.
             pending.erased_bytes += name_bytes as u64;
         }
         pending.is_no_op = !applied.changed;

@@ -10,18 +10,21 @@ use std::ops::Range;
 
 use lru::LruCache;
 
-/// The memory that a cached row is assumed to take, in bytes. Most of it is the unused part of the
-/// B-tree nodes of small conversations.
+/// The memory that a cached row is assumed to take, in bytes. Most of this is overhead: the B-tree
+/// nodes of a small conversation are largely empty.
 const ROW_BYTES: u64 = 400;
-/// The cache size of a state machine that is given none, such as one that replays a backup.
+/// The default cache size, for a state machine that is not configured with one, such as one that
+/// replays a backup.
 pub(super) const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
 /// Number of entries that are never evicted, whatever their size. Otherwise the largest groups and
 /// the users with the longest conversation lists would be reloaded for every command.
 const ENTRIES_MIN: usize = 4;
 
-/// Returns the capacities, in rows, of a shard's conversation cache and user cache, if all shards
-/// together may use `node_bytes`. A shard's share is its share of the slots. Conversations get most
-/// of it, because every message needs one.
+/// Returns the capacities, in rows, of a shard's conversation cache and user cache, given that all
+/// shards together may use `node_bytes`.
+///
+/// Each shard gets a share in proportion to its slots. The conversation cache gets most of that,
+/// because every message needs its conversation.
 pub(super) fn capacities(node_bytes: u64, slots: &Range<u16>) -> (usize, usize) {
     let rows = node_bytes / u64::from(chat::SLOTS) * slots.len() as u64 / ROW_BYTES;
     let rows = usize::try_from(rows).unwrap_or(usize::MAX);

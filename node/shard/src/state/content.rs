@@ -1,5 +1,5 @@
-//! Writes the rows that hold, refer to or index the content of messages after a command has changed
-//! it (decision 0094).
+//! After a command has changed the content of a message, writes the rows that hold that content,
+//! refer to it or index it (decision 0094).
 
 use std::collections::BTreeSet;
 
@@ -47,7 +47,7 @@ impl ContentWriter<'_> {
         Ok(())
     }
 
-    /// Records the mentions that an edit has given message `seq`.
+    /// Records the mentions that message `seq` has after an edit.
     pub(super) fn record_mentions(
         &mut self,
         seq: Seq,
@@ -56,7 +56,7 @@ impl ContentWriter<'_> {
         self.update_unread_block(seq, |block| block.set_mentions(seq, mentions))
     }
 
-    /// Changes the block of the unread index that has `seq`.
+    /// Changes the block of the unread index that contains `seq`.
     fn update_unread_block(
         &mut self,
         seq: Seq,
@@ -104,14 +104,16 @@ impl ContentWriter<'_> {
         Ok(())
     }
 
-    /// Returns the row that has the current text of a message with this patch, and keeps it.
+    /// Returns which row holds the current text of a message with this patch: the message itself or
+    /// one of its edits. That row will keep the text, so other rows can refer to it.
     fn text_source(&self, patch: &MessagePatch) -> Result<TextSource, FatalError> {
         let Some(last) = patch.edits.last() else { return Ok(TextSource::Message) };
         let stored = read_change(self.tables, self.pending, self.id, *last)?;
         Ok(stored.text_source.unwrap_or(TextSource::Edit(*last)))
     }
 
-    /// Takes the edited fields out of `after`, and writes those that differ from `before`.
+    /// Removes the edited fields from `after`, and writes each one that differs from `before` to
+    /// its own row.
     fn write_edited_fields(
         &mut self,
         seq: Seq,
@@ -159,8 +161,8 @@ impl ContentWriter<'_> {
         Ok(())
     }
 
-    /// Removes a message whose content is erased from the indexes of attachments, unread messages and
-    /// threads.
+    /// Removes a message from the indexes of attachments, unread messages and threads, when its
+    /// content is erased.
     fn unindex(&mut self, original: &MessageWithPatch) -> Result<(), FatalError> {
         self.pending.erase_content(original);
         let seq = original.message.seq;

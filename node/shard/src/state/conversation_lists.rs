@@ -21,7 +21,8 @@ pub(super) struct PrefetchedList {
 }
 
 impl PrefetchedList {
-    /// Reads the entries that `command` names into `user`.
+    /// Reads the list entries that `command` refers to, and puts them into `user` so that the
+    /// command can be applied.
     pub(super) fn load(
         tables: &dyn Tables,
         pending: &PendingBatch,
@@ -39,7 +40,8 @@ impl PrefetchedList {
         Ok(Self { head: user.list.clone(), entries })
     }
 
-    /// Takes the entries out of `user` again, and writes what has changed. Returns whether anything has.
+    /// After the command has been applied, removes the prefetched entries from `user` again and
+    /// writes the rows that have changed. Returns whether anything has changed.
     pub(super) fn store(self, pending: &mut PendingBatch, id: &UserId, user: &mut User) -> bool {
         let mut rows = RowChanges::new();
         for (conversation, before) in self.entries {

@@ -1,17 +1,22 @@
-//! Lets work that cannot wait for a repair, such as installing a snapshot, get past a damaged block.
+//! Retries work that hits a damaged block on disk. This is for work that cannot wait until the
+//! damage is repaired, such as installing a snapshot.
 
 use raft::FatalError;
 use store::tables::Tables;
 
-/// Each attempt gets past at least one damaged file.
+/// The most attempts. Each failed attempt discovers at least one damaged file, which later attempts
+/// do not hit again.
 const ATTEMPTS_MAX: usize = 1000;
 
-/// Runs `work` again each time that it is the first to meet a damaged block. By then the tables have
-/// replaced that block by [lost ranges](Tables::lost_ranges), which `work` must avoid or repair.
-/// Blocks on the disk.
+/// Runs `work`, and runs it again whenever it fails on a damaged block that had not been found
+/// before. Blocks on disk I/O.
+///
+/// By the time of the retry, the tables have replaced that block with [lost
+/// ranges](Tables::lost_ranges), which `work` must avoid or repair.
 ///
 /// # Errors
-/// Those of `work`. None of them [is damage](FatalError::is_damage), so the node stops.
+/// The errors of `work`. The returned error never [counts as damage](FatalError::is_damage), so it
+/// stops the node.
 pub(crate) fn retry_after_damage<T>(
     tables: &dyn Tables,
     mut work: impl FnMut() -> Result<T, FatalError>,

@@ -1,12 +1,15 @@
-//! A conversation's part in keeping its members' lists correct (`docs/design/inbox.md`).
+//! Wakes the dormant list entries of a conversation's members when the conversation changes
+//! (`docs/design/inbox.md`).
 //!
-//! Suppose that Ann's list has a summary of her conversation with Ben, and relies on it. Before that
-//! summary was made, the conversation was told to remember Ann as a *dormant member*. When Ben writes
-//! again, the conversation forgets its dormant members, and puts a *wake* for each of them in the shard's
-//! outbox. Later messages find no dormant member, and so cost nothing here.
+//! Suppose that Ann's list has a summary of her conversation with Ben, and relies on it. Before
+//! that summary was made, the conversation was told to remember Ann as a *dormant member*. When Ben
+//! writes again, the conversation forgets its dormant members, and puts a *wake* for each of them
+//! in the shard's outbox. Later messages find no dormant member, and so cost nothing here.
 //!
-//! The rule: if a list entry is dormant, then either its conversation has not changed since the summary
-//! and has the entry's owner as a dormant member, or a wake is on its way.
+//! Invariant: if a list entry is dormant, one of the following holds:
+//! * Its conversation has not changed since the summary was made, and remembers the entry's owner
+//!   as a dormant member.
+//! * A wake for the entry is in flight.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,11 +28,12 @@ use super::applied::OutboxCounters;
 use super::executor::CachedConversation;
 use super::pending_batch::PendingBatch;
 
-/// What a command is charged for each entry that it wakes, as bytes written. It pays for the wake, and
-/// for the two commands and the read that will make the entry dormant again.
+/// The number of written bytes that a command is charged for each list entry that it wakes. The
+/// charge covers the wake, and the two commands and the read that will make the entry dormant
+/// again.
 const WOKEN_ENTRY_BYTES: usize = 48 << 10;
-/// For how long the responses to a conversation's later commands name a wake that the outbox has not
-/// delivered. It covers a retry after a failover.
+/// For at most this long, the responses to a conversation's later commands repeat a wake that the
+/// outbox has not delivered yet. This is long enough to cover a retry after a failover.
 const WAKE_REPEATED_MS: u64 = 5000;
 
 /// A wake that may still be in the outbox.
@@ -40,15 +44,21 @@ pub(super) struct RecentWake {
     last_item: u64,
 }
 
-/// Returns the user who has changed something that no other member can see. This is so for deleting the history
-/// for oneself, for the mark that a conversation is unread, for a hidden read of messages that were delivered
-/// before, and for a device that catches up with the user's others.
+/// If the command changed only something that no other member can see, returns the user who made
+/// the change.
+///
+/// Such changes are:
+/// * deleting the history for oneself,
+/// * marking a conversation as unread,
+/// * reading already delivered messages while read receipts are hidden,
+/// * a device catching up with the user's other devices.
 pub(super) fn private_to(applied: &ApplyResult) -> Option<&UserId> {
     let Some(Event::CursorMoved { user, progress_before, progress_after, .. }) = &applied.event
     else {
         return applied.writes.private.as_ref().map(|(user, _)| user);
     };
-    // Unreadable ranges become public only as the public read position passes them.
+    // Unreadable ranges need no check of their own. Other members see such a range only once the
+    // user's public read position has passed it.
     let is_private = progress_before.delivered == progress_after.delivered
         && progress_before.public_read == progress_after.public_read;
     is_private.then_some(user)
@@ -66,8 +76,8 @@ pub(super) struct Dormancy<'a> {
 }
 
 impl Dormancy<'_> {
-    /// Wakes the entries whose summaries a command may have made untrue. If it `is_new`, the command
-    /// has created the conversation.
+    /// Wakes the entries whose summaries a command may have made out of date. `is_new` means that
+    /// the command has created the conversation.
     pub(super) fn record_command(
         mut self,
         applied: &ApplyResult,
@@ -77,13 +87,14 @@ impl Dormancy<'_> {
             return Ok(());
         };
         let writes = &applied.writes;
-        // Removing an ended device changes no position.
+        // A cursor is also written when an ended device is removed. That moves no position, so it
+        // does not count as a confirmation.
         let has_confirmed = writes.cursor.is_some_and(|device| state.cursors.contains_key(&device));
         let has_changed = writes.head
             || writes.group_custom.is_some()
             || writes.private.is_some()
             || has_confirmed;
-        // Nearly every message ends here.
+        // Nearly every message takes this early return.
         if !has_changed || self.cached.dormant.as_ref().is_some_and(BTreeSet::is_empty) {
             self.repeat_recent_wake();
         } else if self.follows_version_0_2() {
@@ -96,7 +107,8 @@ impl Dormancy<'_> {
         Ok(())
     }
 
-    /// Applies a [`proto::Command::MarkDormant`]. It is refused unless the conversation will wake the entry.
+    /// Applies a [`proto::Command::MarkDormant`]. The command is refused unless the conversation's
+    /// next change is certain to wake the member's list entry.
     pub(super) fn mark_dormant(mut self, member: &UserId) -> Result<Outcome, FatalError> {
         let is_member =
             self.cached.state.as_ref().is_some_and(|it| it.members.contains_key(member));
@@ -116,8 +128,10 @@ impl Dormancy<'_> {
         Ok(Outcome::Accepted(CommitInfo { at: self.at, ..CommitInfo::default() }))
     }
 
-    /// Applies a [`proto::Command::SetActivity`]. From feature level 3 on, `Activate` wakes the entries of
-    /// all members, which an upgrade, a restore and a repair use. The other steps are those of version 0.2.
+    /// Applies a [`proto::Command::SetActivity`].
+    ///
+    /// From feature level 3 on, `Activate` wakes the entries of all members. Upgrades, restores and
+    /// repairs use that. The other steps behave as in version 0.2.
     pub(super) fn set_activity(mut self, step: ActivityStep) -> Result<(), FatalError> {
         if !self.can_be_dormant() {
             return Ok(());
@@ -133,13 +147,16 @@ impl Dormancy<'_> {
         Ok(())
     }
 
-    /// Wakes the dormant members who can see a change, and those whom it has removed.
+    /// Wakes the list entries of the dormant members who can see the command's change, and of those
+    /// whom the command has removed from the conversation.
     fn wake_after(&mut self, applied: &ApplyResult) -> Result<(), FatalError> {
         let removed = applied.outbox.iter().filter_map(|op| match op {
             OutboxOp::RemoveFromList { user, .. } => Some(user.clone()),
             _ => None,
         });
-        // If a hidden read woke the entries of other members, their lists would tell them when it was made.
+        // A private change wakes only the entry of the user who made it. If a read with hidden
+        // receipts woke the entries of other members, their lists would reveal when the read
+        // happened.
         let mut only = private_to(applied).map(UserHash::new);
         if let (Some(dormant), Some(reader)) = (&self.cached.dormant, only)
             && !dormant.contains(&reader)
@@ -148,7 +165,10 @@ impl Dormancy<'_> {
         }
         let users = self.members().into_iter().chain(removed);
         let users = Vec::from_iter(users.map(|user| (UserHash::new(&user), user)));
-        // Version 0.2 gave every member a summary, and marked the conversation if those were out of date.
+        // A conversation without a set of dormant members dates from version 0.2, which stored a
+        // summary in every member's list. So all members count as dormant. If version 0.2 has
+        // marked the conversation as active, all those summaries are out of date, and all entries
+        // must be woken even for a private change.
         let mut dormant = match self.cached.dormant.clone() {
             Some(dormant) => dormant,
             None => {
@@ -166,9 +186,10 @@ impl Dormancy<'_> {
         Ok(())
     }
 
-    /// Puts a wake for each of `users` in the outbox, and names them in the command's response.
+    /// Puts a wake for each of `users` in the outbox, and lists them in the command's response.
     fn wake(&mut self, users: Vec<UserId>) {
-        // A split or a recovery can reuse an outbox number, but not together with the same time.
+        // The outbox number alone would not be a unique id, because a split or a recovery can reuse
+        // it. Combine it with the time: that pair is never reused.
         let id = WakeId((self.at.0 << 20) ^ self.outbox.next);
         let conversation = self.id;
         let item =
@@ -185,8 +206,12 @@ impl Dormancy<'_> {
             Some(RecentWake { wake, at: self.at, last_item: self.outbox.next - 1 });
     }
 
-    /// Names the last wake in this command's response too, unless it has been delivered. Otherwise a
-    /// second message could be acknowledged while the lists still knew of neither.
+    /// Includes the conversation's last wake in this command's response too, unless the outbox has
+    /// already delivered it.
+    ///
+    /// Suppose that a first message caused a wake, which is still in flight. A second message finds
+    /// no dormant members, and so causes no wake of its own. Without the repeat, it could be
+    /// acknowledged while the members' lists show neither message.
     fn repeat_recent_wake(&mut self) {
         let recent = &mut self.cached.recent_wake;
         recent.take_if(|it| {
@@ -205,12 +230,14 @@ impl Dormancy<'_> {
         self.cached.state.iter().flat_map(|state| state.members.keys().cloned()).collect()
     }
 
-    /// A channel has too many members to wake them, so their entries are always live.
+    /// Returns whether this conversation's list entries can become dormant. Those of a channel are
+    /// always live, because a channel has too many members to wake them all.
     fn can_be_dormant(&self) -> bool {
         self.cached.state.as_ref().is_some_and(|state| !state.head.is_channel())
     }
 
-    /// Returns whether a replica may still run version 0.2, whose rows must be the same as ours.
+    /// Returns whether another replica may still run version 0.2. If so, this one must write the
+    /// same rows as that version.
     fn follows_version_0_2(&self) -> bool {
         self.cached.dormant.is_none() && self.pending.level < FeatureLevel::THIRD.0
     }

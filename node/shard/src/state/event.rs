@@ -24,8 +24,9 @@ pub enum ShardEvent {
         /// The conversation's members.
         audience: Arc<Audience>,
     },
-    /// A user's furthest cursor advanced, or the user left and no longer holds back the receipts.
-    /// Not emitted for a device that only catches up with the user's other devices.
+    /// The furthest cursor among a user's devices advanced, or the user left, so that receipts no
+    /// longer wait for them. Not emitted for a device that only catches up with the user's other
+    /// devices.
     Cursors {
         /// The conversation.
         conversation: ConversationId,
@@ -35,8 +36,8 @@ pub enum ShardEvent {
         delivered: (Seq, Seq),
         /// The user's read cursor as visible to others, before and after.
         read: (Seq, Seq),
-        /// The device that read further and its read cursor, even if read receipts are hidden. Sent
-        /// to the user's other devices.
+        /// The device that read further, and its new read cursor. This is set even if the user
+        /// hides read receipts, and is sent to the user's other devices.
         read_on: Option<(DeviceId, Seq)>,
         /// The conversation's members.
         audience: Arc<Audience>,
@@ -73,8 +74,12 @@ pub enum ShardEvent {
     /// A group was deleted. Follows the `Members` event that removes its members, which for a
     /// channel lists only the owners and admins.
     GroupDeleted(ConversationId),
-    /// The message just stored is the conversation's only unexpired one, or the only one under its
-    /// current retention period. No older message tells when it expires.
+    /// A message was stored that may make the conversation's next expiry earlier.
+    ///
+    /// The retention worker checks a conversation when its oldest message is due, and newer
+    /// messages normally expire later. That does not hold for this message: it is either the
+    /// conversation's only unexpired one, or the first one sent under the conversation's current
+    /// retention period.
     FirstUnexpiredMessage(ConversationId),
     /// Messages have expired.
     Expired {
@@ -98,9 +103,11 @@ pub enum ShardEvent {
 }
 
 impl ShardEvent {
-    /// Returns a `Cursors` event for the messages that became delivered or read because a member
-    /// left, as if that member's cursors had advanced to the remaining members' watermarks. Returns
-    /// `None` if there are no such messages.
+    /// Returns a `Cursors` event for the messages that count as delivered or read now that a member
+    /// has left. Returns `None` if there are no such messages.
+    ///
+    /// The event looks as if the departed member's cursors had advanced to the watermarks of the
+    /// remaining members.
     pub(crate) fn receipts_after_departure(
         id: ConversationId,
         left: &MemberDeparture,
@@ -130,8 +137,8 @@ impl ShardEvent {
 pub struct Audience {
     /// The kind of conversation: direct or group.
     pub kind: ConversationKind,
-    /// Every member, with their role and the seq at which they joined. Of a channel, only its
-    /// owners and admins.
+    /// Every member, with their role and the seq at which they joined. For a channel, this holds
+    /// only the owners and admins.
     pub members: BTreeMap<UserId, Member>,
     /// Whether the group is a channel.
     pub is_channel: bool,
@@ -173,18 +180,20 @@ pub trait ShardListener: Send + Sync {
         let _ = (group, ranges);
     }
 
-    /// Receives the changes of a batch to version 0.2's marks of active conversations, before its events.
+    /// Receives the changes that a batch made to the set of active conversations, which version 0.2
+    /// uses. Called before the events of that batch are published.
     fn on_activity(&self, group: GroupId, changes: &[super::ActivityChange]) {
         let _ = (group, changes);
     }
 
-    /// Called with the bytes of the messages that a batch stored, less the content that it erased.
+    /// Called with the net growth that a batch caused: the bytes of the messages that it stored,
+    /// minus the bytes of the content that it erased.
     fn on_resized(&self, group: GroupId, bytes: i64) {
         let _ = (group, bytes);
     }
 
-    /// Receives the changes of conversations that only one user can see, just before `on_applied` for
-    /// the same `index`: a change to the entry in their list, or a hidden read.
+    /// Receives the conversation changes that only one user can see: a change to that user's list
+    /// entry, or a hidden read. Called just before `on_applied` for the same `index`.
     fn on_private_changes(
         &self,
         group: GroupId,
@@ -200,8 +209,11 @@ pub trait ShardListener: Send + Sync {
         let _ = (group, index, conversations);
     }
 
-    /// Called when a shard that owns `slots` starts publishing after log `index`: on opening, after
-    /// a snapshot, or when a split creates it. No events are available for earlier entries.
+    /// Called when a shard that owns `slots` starts publishing the events of the log entries after
+    /// `index`. No events are available for earlier entries.
+    ///
+    /// This happens when the shard is opened, after it has installed a snapshot, and when a split
+    /// creates it.
     fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
         let _ = (group, slots, index);
     }
@@ -218,16 +230,18 @@ pub trait ShardListener: Send + Sync {
         let _ = slots;
     }
 
-    /// Called when this node's replica of `group`, which owned `slots`, has stopped because the shard
-    /// has moved away, and before its rows are deleted. Nothing more is published for the shard unless
-    /// it returns, which `on_started` reports. Called on the shard supervisor's task.
+    /// Called when this node's replica of `group`, which owned `slots`, has stopped because the
+    /// shard has moved away. The call comes before the replica's rows are deleted.
+    ///
+    /// Nothing more is published for the shard unless it moves back to this node, which
+    /// `on_started` then reports. Called on the shard supervisor's task.
     fn on_removed(&self, group: GroupId, slots: Range<u16>) {
         let _ = (group, slots);
     }
 }
 
-/// Independent listeners, each of which receives every call, in list order. All of them have the
-/// events of a batch before any learns that it is applied.
+/// A list of independent listeners. Each receives every call, in list order. All of them receive
+/// the events of a batch before any is told that the batch is applied.
 #[deny(clippy::missing_trait_methods, reason = "it must pass on every call")]
 impl ShardListener for Vec<Box<dyn ShardListener>> {
     fn on_events(&self, events: &[ShardEvent]) {

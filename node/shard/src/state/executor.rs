@@ -29,7 +29,8 @@ use super::prefetch::{self, PrefetchResult};
 use super::targets::{RowSource, TargetCache};
 use super::{load, reports};
 
-/// A command of receipts counts as slow if it must load more conversations than this.
+/// A command that holds a batch of receipts counts as slow if it must load more conversations than
+/// this.
 const QUICK_LOADS_MAX: usize = 4;
 
 /// A cached conversation. A `state` of `None` caches the fact that it does not exist.
@@ -39,7 +40,8 @@ pub(super) struct CachedConversation {
     /// See [`proto::keys::Key::DormantMembers`].
     pub(super) dormant: Option<BTreeSet<UserHash>>,
     pub(super) recent_wake: Option<RecentWake>,
-    /// Whether it is known to have version 0.2's mark [`proto::row::Activity::Active`].
+    /// Whether the conversation is known to be marked as [`proto::row::Activity::Active`], as
+    /// version 0.2 marks changed conversations.
     pub(super) is_active: bool,
     /// Built when an event first needs it; invalidated when the members or the group name change.
     audience: Option<Arc<Audience>>,
@@ -119,7 +121,8 @@ impl CommandExecutor {
         Self { group, slots, tables, targets, conversations, users, cache_bytes, counters, feed }
     }
 
-    /// Sets the size of the caches of all shards on this node, of which this one takes its share.
+    /// Sets the total size of the caches of all shards on this node. This shard uses its share of
+    /// that size.
     pub(super) fn set_cache_bytes(&mut self, bytes: u64) {
         self.cache_bytes = bytes;
         self.set_slots(self.slots.clone());
@@ -252,7 +255,7 @@ impl CommandExecutor {
                 break;
             }
         }
-        // The last message does not speak for the others.
+        // `is_no_op` reflects only the last message, and earlier ones may have had an effect.
         pending.is_no_op = false;
         Ok(outcome)
     }
@@ -284,7 +287,9 @@ impl CommandExecutor {
         }
         let expired_before = cached.state.as_ref().map(|it| it.head.expired).unwrap_or_default();
         let members_before = cached.state.as_ref().map(|state| state.members.len());
-        // The conversion of 0.1 builds the unread index from the messages as they were sent.
+        // An edit that was converted from version 0.1 does not update the mentions in the unread
+        // index (see below), because the conversion builds that index from the messages as they
+        // were originally sent.
         let is_of_0_1 = matches!(&command, Command::Change(change)
             if matches!(&change.op, chat::MessageOp::Edit(edit) if edit.stores_unchanged));
         let mut applied = chat::apply(&mut cached.state, id, at, command, &prefetched);
@@ -298,7 +303,8 @@ impl CommandExecutor {
             && let ChangeKind::Reacted { seq, .. } = written.change.kind
             && applied.event.is_some()
         {
-            // The event feed will read and send the whole message.
+            // Charge for the body of the message that was reacted to, because the event feed will
+            // read and send that whole message.
             let bytes = self.targets.body_bytes(RowSource { tables, pending, id }, seq)?;
             pending.charged_bytes += bytes;
         }
@@ -451,8 +457,8 @@ impl CommandExecutor {
         Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() })
     }
 
-    /// Users and groups share one namespace, so equal names map to the same slot and hence to this
-    /// shard.
+    /// Returns whether a user has the same name as `group`. Users and groups share one namespace,
+    /// so such a user would be in the same slot, and hence in this shard.
     fn user_exists(&mut self, group: &ChatGroup) -> Result<bool, FatalError> {
         let user = UserId::from(group);
         Ok(load_user(&mut self.users, &*self.tables, &user)?.state.is_some())
@@ -465,8 +471,8 @@ impl CommandExecutor {
     }
 }
 
-/// Keeps the indexes of groups by id and by tag in step with `head`. `creation` has the group's origin, if
-/// the command has created it.
+/// Keeps the indexes of groups by id and by tag consistent with `head`. `creation` holds the
+/// group's origin if the command has created the group.
 fn record_group_indexes(
     head: &chat::ConversationHead,
     writes: &chat::WriteSet,
@@ -494,12 +500,14 @@ fn record_avatar(user: &UserId, command: &UserCommand, pending: &mut PendingBatc
         _ => None,
     };
     pending.uncached_rows.insert(proto::keys::avatar(user), image);
-    // An earlier image must leave the disk like the text of a deleted message. Its size was not
-    // read, and any amount above zero records that there is something to erase.
+    // An earlier image must be erased from the disk, like the text of a deleted message. Its size
+    // is unknown here, so count one byte: any amount above zero records that there is something to
+    // erase.
     pending.erased_bytes += 1;
 }
 
-/// Makes outbox items the same as those of a replica that runs version 0.2.
+/// Removes the adder from `AddToList` items, so that the outbox is identical to that of a replica
+/// that runs version 0.2.
 fn drop_adders(outbox: &mut [chat::OutboxOp]) {
     for op in outbox {
         if let chat::OutboxOp::AddToList { adder, .. } = op {
@@ -516,7 +524,8 @@ fn record_cleanup(
     applied: &chat::UserApplyResult,
     pending: &mut PendingBatch,
 ) {
-    // An addition that was refused counts too: the user is a member all the same.
+    // Record a conversation that is not in the user's list, so that the cleanup worker can find it.
+    // This includes one whose `AddToList` was refused, because the user is still a member of it.
     if let UserCommand::AddToList { conversation, .. }
     | UserCommand::RecordParticipation { conversation }
     | UserCommand::RemoveFromList { conversation, .. } = command
@@ -528,7 +537,7 @@ fn record_cleanup(
         record_pending_cleanup(id, user, pending);
     }
     if matches!(applied.event, Some(chat::UserEvent::Deleted { .. })) {
-        // The profile must leave the disk like the text of a deleted message.
+        // The profile must be erased from the disk, like the text of a deleted message.
         pending.erased_bytes += 1;
     }
 }
@@ -540,7 +549,8 @@ pub(super) fn record_pending_cleanup(id: &UserId, user: &User, pending: &mut Pen
     pending.events.extend(user.cleanup.is_pending().then_some(event));
 }
 
-/// Has presence watches of a sender checked again if their message ended a passive membership.
+/// If a message has ended its sender's passive membership, triggers a new check of who may watch
+/// that sender's presence.
 fn record_end_of_passivity(applied: &chat::ApplyResult, pending: &mut PendingBatch) {
     if let Some(message) = &applied.writes.message
         && !applied.writes.members.is_empty()
@@ -568,15 +578,16 @@ fn affects_pushes(user: &User, applied: &chat::UserApplyResult) -> bool {
             || matches!(applied.event, Some(chat::UserEvent::StateChanged { .. })))
 }
 
-/// Returns whether the newest message is the first unexpired one of the conversation or of its open
-/// retention span.
+/// Returns whether the newest message is the conversation's only unexpired one, or the first one in
+/// its open retention span (the messages under the current retention period).
 fn is_first_unexpired(head: &chat::ConversationHead) -> bool {
     let open_span = head.retention_spans.last().filter(|span| span.up_to.is_none());
     head.expired.next() == head.last_seq
         || open_span.is_some_and(|span| span.after.next() == head.last_seq)
 }
 
-/// Caches changed blocks, and has presence watches of the blocker checked again.
+/// Updates the cache if the command has changed the conversation's blocks. Also triggers a new
+/// check of who may watch the presence of the user who changed them.
 fn record_blocks(
     cached: &mut CachedConversation,
     applied: &chat::ApplyResult,

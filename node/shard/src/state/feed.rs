@@ -1,8 +1,9 @@
-//! A shard's part of the event feed, and the webhooks.
+//! Stores a shard's part of the event feed, and the state of the webhooks.
 //!
 //! A shard numbers its events from 1 without gaps, and writes one row for each log entry that has
-//! any. The rows belong to the Raft group and not to a slot, so a split leaves them with the
-//! parent; the new shard starts its own feed and records where in the parent's it branched off.
+//! any events. The rows belong to the Raft group and not to a slot, so a split leaves them with the
+//! parent. The new shard starts its own feed, and records the position in the parent's feed at
+//! which the split happened.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -110,9 +111,11 @@ impl CommandExecutor {
 pub struct ShardFeed {
     /// The shard's Raft group.
     pub group: GroupId,
-    /// The slots that the shard owns now. Its older events may refer to others.
+    /// The slots that the shard owns now. Its older events may refer to slots that it no longer
+    /// owns.
     pub slots: Range<u16>,
-    /// Installing a snapshot raises these last, so the events within them are complete.
+    /// The range of events in the feed. Installing a snapshot updates the bounds last, so all
+    /// events within them are always present.
     pub bounds: FeedBounds,
 }
 
@@ -124,8 +127,8 @@ impl ShardReader {
         feed.filter(|feed| feed.slots.contains(&slot)).ok_or(StoreError::NotLocal { slot })
     }
 
-    /// Returns the events numbered `after + 1 ..= end` with their times, as far as `rows_max` rows
-    /// have them. Returns `None` if some were trimmed.
+    /// Returns the events numbered `after + 1 ..= end` with their times, reading at most `rows_max`
+    /// rows. Returns `None` if some of the events were trimmed.
     pub fn feed_events(
         &self,
         group: GroupId,
@@ -142,7 +145,8 @@ impl ShardReader {
             let numbered = numbers.zip(row.events);
             for (number, event) in numbered.filter(|(number, _)| after < *number && *number <= end)
             {
-                // Numbers have no gaps, so a missing event was trimmed.
+                // Event numbers have no gaps. If the next expected event is missing, it must have
+                // been trimmed.
                 if number != after + 1 + events.len() as u64 {
                     return Ok(None);
                 }
@@ -165,7 +169,8 @@ impl ShardReader {
         rows.iter().map(decode).collect::<Result<_, DecodeError>>().map_err(corrupt_row)
     }
 
-    /// Returns the reason that the report `number` gives, unless the report was deleted.
+    /// Returns the reason that was given in the report with this `number`, or `None` if the report
+    /// was deleted.
     pub fn report_reason(&self, number: u64) -> Result<Option<String>, StoreError> {
         let Some(value) = self.tables.get(&keys::report(number))? else { return Ok(None) };
         Ok(Some(row::decode_report(&value).map_err(corrupt_row)?.0.reason))

@@ -14,15 +14,19 @@
 //! beginning. Staged rows without a marker are deleted. A replica with no state yet takes a
 //! shortcut: see `initial`.
 //!
-//! A *partial* snapshot replaces only the key ranges that are staged with it. Where the old rows of
-//! such a range are [lost](Tables::lost_ranges), the staged rows repair it. That comes last, and
-//! until then reads of the range fail.
+//! A *partial* snapshot replaces only the key ranges that are staged with it. If the old rows of
+//! such a range are [lost](Tables::lost_ranges), the staged rows repair the range. The repair is
+//! the last step, and reads of the range fail until it is done.
 //!
-//! Readers run concurrently with the roll-forward but never see a partly updated conversation or
-//! user. Messages are moved first, which is safe because no conversation head refers to the new
-//! ones yet, and rows that are read together are written in one batch. Both states are prefixes of
-//! the same log, so each conversation only moves forward. A slot's new changes are moved after its
-//! patches, which have the texts of their reactions.
+//! Readers run concurrently with the roll-forward, but never see a partly updated conversation or
+//! user:
+//! * Messages are moved first. This is safe because no conversation head refers to the new ones
+//!   yet.
+//! * Rows that are read together are written in one batch.
+//! * The old and the new state result from prefixes of the same log, so each conversation only
+//!   moves forward.
+//! * A slot's new changes are moved after its message patches, because the patches hold the texts
+//!   of the reactions that those changes report.
 
 mod initial;
 
@@ -45,8 +49,8 @@ use super::snapshot_view::shard_ranges;
 /// enough that other shards' writes can interleave. Small in tests, which move few rows and inspect
 /// the state between writes.
 const BATCH_ROWS_MAX: usize = if cfg!(test) { 4 } else { 1024 };
-/// Value bytes at which a write batch is full. Writing a thousand large messages at once stalled a
-/// node until its peers considered it dead.
+/// A write batch is full once its values have this many bytes. Without this limit, a batch of a
+/// thousand large messages stalled a node until its peers considered it dead.
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// Installs a snapshot into one shard. At most one installation per shard is in progress.
@@ -81,7 +85,8 @@ impl<'a> SnapshotInstaller<'a> {
         for (key, value) in rows {
             if !self.owns(&key) {
                 if within(keys::slot_range(0, chat::SLOTS), &key) {
-                    // Another group on this node may own the row. See `can_commit`.
+                    // Skip a row of a slot that this replica does not own, because another group on
+                    // this node may own it. See `can_commit`.
                     continue;
                 }
                 return Err(FatalError::new(format!(
@@ -100,21 +105,25 @@ impl<'a> SnapshotInstaller<'a> {
     /// Stages the key ranges of a partial snapshot.
     pub(super) fn stage_ranges(&self, ranges: Vec<KeyRange>) -> Result<(), FatalError> {
         let mut writer = BatchWriter::new(self.tables);
-        // The empty range marks the snapshot as partial even if no range differs.
+        // Always add one empty range. It marks the snapshot as partial even if `ranges` is empty
+        // because nothing differs.
         for KeyRange { start, end } in ranges.into_iter().chain([KeyRange::new("", "")]) {
             writer.put(self.staged_range_key(&start), end);
         }
         writer.write()
     }
 
-    /// Returns the key under which the range that begins at `start` is staged; its value is the end.
-    /// A staged row has the staging prefix once, and a range has it twice. The two cannot be
-    /// confused, because no row of a snapshot begins with that prefix.
+    /// Returns the key under which a partial snapshot's range is staged, given the range's `start`.
+    /// The value under that key is the range's end.
+    ///
+    /// The key of a staged row has the staging prefix once, and the key of a staged range has it
+    /// twice. The two cannot be confused, because no row of a snapshot begins with that prefix.
     fn staged_range_key(&self, start: &[u8]) -> Bytes {
         keys::staging(self.group, &keys::staging(self.group, start))
     }
 
-    /// Returns the key ranges of the staged snapshot, or `None` if it is whole.
+    /// Returns the key ranges of the staged snapshot if it is a partial one, or `None` if it is a
+    /// full snapshot.
     fn staged_ranges(&self) -> Result<Option<Vec<KeyRange>>, FatalError> {
         let prefix = self.staged_range_key(&[]);
         let mut rows = self.tables.view(KeyRange::with_prefix(&prefix))?;
@@ -125,8 +134,10 @@ impl<'a> SnapshotInstaller<'a> {
         Ok((!ranges.is_empty()).then(|| KeyRange::union(ranges)))
     }
 
-    /// Returns whether the staged snapshot has only slots of this replica. An empty replica holds
-    /// just its shard's current slots, so a snapshot from before a split has more.
+    /// Returns whether all slots of the staged snapshot belong to this replica.
+    ///
+    /// An empty replica starts with only its shard's current slots. A snapshot that was taken
+    /// before a split also covers the slots that were split off, and so cannot be committed.
     pub(super) fn can_commit(&self) -> Result<bool, FatalError> {
         let key = keys::staging(self.group, &keys::applied(self.group));
         let Some(row) = self.tables.get(&key)? else { return Ok(true) };
@@ -138,7 +149,8 @@ impl<'a> SnapshotInstaller<'a> {
         let applied_key = keys::applied(self.group);
         let mut row = self.tables.get(&keys::staging(self.group, &applied_key))?;
         if row.is_none() && self.tables.get(&self.staged_range_key(&[]))?.is_some() {
-            // A partial snapshot of the entry that was applied last leaves this row as it is.
+            // A partial snapshot omits the applied-state row if it was taken at the entry that this
+            // replica applied last, because the row is then unchanged. Use the stored row.
             row = self.tables.get(&applied_key)?;
         }
         let Some(row) = row else {
@@ -181,13 +193,16 @@ impl<'a> SnapshotInstaller<'a> {
         let lost = self.tables.lost_ranges()?;
         let staging = KeyRange::from(keys::staging_range(self.group));
         if lost.iter().any(|lost| lost.overlaps(&staging)) {
-            // The old state is partly overwritten, and the new one is incomplete. No row may be read
-            // until another replica has vouched for it.
+            // Staged rows were lost, so the new state is incomplete, and the old state is partly
+            // overwritten. Mark all of the shard's rows as lost, so that none is read until another
+            // replica has confirmed or replaced it.
             tracing::error!(group = %self.group, "a snapshot was damaged while it was installed; fetching it again");
             return Ok(owned.iter().try_for_each(|range| self.tables.mark_lost(range))?);
         }
         if is_initial {
-            // The rows in the slots came from the snapshot, and are not old state.
+            // In an initial installation, the rows that are already in the slots came from this
+            // snapshot. They are not old state, so leave the slots' range out of the ranges to
+            // replace.
             owned.remove(0);
         }
         let replaced = match self.staged_ranges()? {
@@ -220,8 +235,9 @@ impl<'a> SnapshotInstaller<'a> {
         writer.write()
     }
 
-    /// Merges the old rows of `ranges` and the staged rows in key order: deletes rows that the
-    /// snapshot lacks and writes those that differ, except the message rows already moved.
+    /// Walks the old rows of `ranges` and the staged rows together, in key order. Deletes the rows
+    /// that the snapshot lacks, and writes those that differ. Skips message rows, which were
+    /// already moved.
     fn replace_other_rows(&self, ranges: Vec<KeyRange>) -> Result<(), FatalError> {
         let mut old = RangeRows::new(self.tables, ranges);
         let mut staged = self.staged_rows();
@@ -352,8 +368,9 @@ impl<'a> BatchWriter<'a> {
         if is_full { self.write() } else { Ok(()) }
     }
 
-    /// Writes the batch, then flushes if the next write would block. Otherwise the thread that
-    /// sends heartbeats might be the one to find the tables' buffer full.
+    /// Writes the batch, then flushes the tables if the next write would block. Otherwise another
+    /// thread, such as the one that sends heartbeats, could find the tables' buffer full and have
+    /// to wait.
     fn write(&mut self) -> Result<(), FatalError> {
         if self.batch.is_empty() {
             return Ok(());
@@ -393,7 +410,8 @@ fn intersections(ranges: &[KeyRange], others: &[KeyRange]) -> Vec<KeyRange> {
     KeyRange::union(parts)
 }
 
-/// Iterates over the rows of ascending ranges. It opens each range when it gets there.
+/// Iterates over the rows of several key ranges in ascending order. It opens each range only when
+/// it reaches that range.
 struct RangeRows<'a> {
     tables: &'a dyn Tables,
     ranges: std::vec::IntoIter<KeyRange>,
@@ -444,7 +462,8 @@ impl AtomicUnit {
         match key {
             Key::Head(id)
             | Key::Member(id, _)
-            // Otherwise a removed member could read up to the new head.
+            // A channel's member rows are written together with its head. If the new head were
+            // written first, a member who has been removed could still read all messages up to it.
             | Key::ChannelMember(id, _)
             | Key::ChannelAuthor(id, _)
             | Key::SenderState(id, _)

@@ -106,7 +106,7 @@ fn write_entry(
             pending.message_bytes += (key.len() + data.len()).saturating_sub(before) as u64
         }
         None if stored_bytes.is_none() => return,
-        // The entry must leave the disk like the text of a deleted message.
+        // The entry must be erased from the disk, like the text of a deleted message.
         None => pending.erased_bytes += before as u64,
     }
     pending.uncached_rows.insert(key, data.map(Bytes::copy_from_slice));

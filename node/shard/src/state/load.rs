@@ -19,11 +19,12 @@ pub(super) const ROWS_MAX: usize = 1 << 20;
 
 const _: () = assert!(ROWS_MAX > 16 * chat::limits::MEMBERS_MAX * chat::limits::DEVICES_MAX);
 
-/// What the rows that are loaded with a conversation say.
+/// The decoded rows of one conversation.
 pub(super) struct LoadedConversation {
     /// Its state without its messages; `None` if it does not exist.
     pub(super) state: Option<Conversation>,
-    /// Its blocks, which may exist without it.
+    /// The blocks that its users have set on each other. They can exist even if the conversation
+    /// does not.
     pub(super) blocks: Blocks,
     /// See [`Key::DormantMembers`].
     pub(super) dormant: Option<BTreeSet<UserHash>>,
@@ -57,7 +58,7 @@ pub(super) fn conversation_from_rows(
             Key::DormantMembers(_) => {
                 dormant = Some(row::decode_dormant_members(&value).map_err(corrupt_row)?);
             }
-            // Derived from the other rows.
+            // The receipts row is derived from the other rows, so it need not be loaded.
             Key::Receipts(_) => {}
             Key::Member(_, user) => {
                 members.insert(user, row::decode_member(&value).map_err(corrupt_row)?);

@@ -1,8 +1,12 @@
-//! Works out what each command of a batch cost, for its response (decision 0088).
+//! Computes what each command of a batch cost, to report it in the command's response (decision
+//! 0088).
 //!
-//! The cost has two parts. The batch's CPU time is measured, and divided by how long each command
-//! took: reading the CPU clock for each would cost two system calls. The bytes that a command reads
-//! and writes have a price, because the disk, compression and compaction do not show on that clock.
+//! The cost has two parts. The first is CPU time. It is measured once for the whole batch, because
+//! reading the CPU clock for each command would cost two system calls. It is then shared among the
+//! commands in proportion to how long each took.
+//!
+//! The second part is a price for the bytes that a command reads and writes, because disk I/O,
+//! compression and compaction do not show on the CPU clock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,10 +17,11 @@ use proto::CommandResponse;
 use store::StoreError;
 use store::tables::{Batch, Direction, KeyRange, Row, RowView, Tables};
 
-/// The price of a byte. The default of `limits.cpu_ms` buys about 60 MB a second.
+/// The CPU time that is charged for one byte. At this price, the default of `limits.cpu_ms` allows
+/// about 60 MB a second.
 pub(super) const NANOSECONDS_PER_BYTE: u64 = 4;
 
-/// The response to a command or to one receipt, and what it used.
+/// The response to a command or to one receipt, together with the resources that applying it used.
 pub(super) struct MeteredResponse {
     pub(super) response: CommandResponse,
     pub(super) wake: Option<Arc<proto::Wake>>,
@@ -25,7 +30,8 @@ pub(super) struct MeteredResponse {
 }
 
 impl MeteredResponse {
-    /// `cpu_share` is the batch's CPU time divided by the time that its commands took.
+    /// Encodes the response with its cost. `cpu_share` is the batch's CPU time divided by the total
+    /// time that its commands took.
     pub(super) fn encode(&self, cpu_share: f64) -> Bytes {
         let outcome = match &self.response {
             CommandResponse::Outcome(outcome) => outcome,

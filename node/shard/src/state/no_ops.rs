@@ -1,7 +1,8 @@
 //! Remembers which commands of the log changed nothing, so that the log archive can leave them out.
 //!
-//! No storage quota covers a refusal, a duplicate or a repetition. The record is in memory and
-//! bounded. A command that it lacks is archived, which costs only space.
+//! Refused, duplicate and repeated commands would take space in the archive that no storage quota
+//! covers. The record of such commands is kept only in memory and has a size limit. If a command is
+//! missing from the record, it is archived anyway, which only wastes space.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -14,8 +15,8 @@ use raft::GroupId;
 
 use super::ShardListener;
 
-/// Most ranges per shard, of 16 bytes each: one for every 64 bytes of the 4 MiB after which an
-/// archive segment is due.
+/// The most ranges that are kept per shard. Each takes 16 bytes. An archive segment is written
+/// after every 4 MiB of log, so this allows one range for every 64 bytes of log in a segment.
 const RANGES_MAX: usize = 1 << 16;
 
 /// Consecutive commands of one log entry that changed no row.
@@ -26,13 +27,16 @@ pub struct NoOpRange {
     pub(super) positions: Range<u32>,
 }
 
-/// The recent commands without effect of this node's replicas. Cheap to clone.
+/// The recent commands that had no effect on this node's replicas. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct NoOps(Arc<Mutex<BTreeMap<GroupId, VecDeque<NoOpRange>>>>);
 
 impl NoOps {
-    /// Returns `payload`, the entry at `index` of `group`, without the commands that are known to
-    /// have had no effect, or `None` if no other is left. Applying it gives the same rows.
+    /// Removes the commands that are known to have had no effect from `payload`, the entry at
+    /// `index` of `group`.
+    ///
+    /// Applying the result gives the same rows as the original. Returns `None` if no command is
+    /// left.
     ///
     /// # Errors
     /// If `payload` is not a log entry.
@@ -88,7 +92,8 @@ impl ShardListener for NoOps {
     }
 
     fn on_started(&self, group: GroupId, _slots: Range<u16>, _index: u64) {
-        // After a repair, an index may belong to another entry.
+        // Forget the group's ranges. After a repair, the same log index may belong to a different
+        // entry.
         self.0.lock().remove(&group);
     }
 

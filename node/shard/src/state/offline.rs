@@ -23,7 +23,8 @@ use super::install::BATCH_BYTES_MAX;
 use super::snapshot_view::SnapshotView;
 use super::state_machine::ShardStateMachine;
 
-/// What the tables hold of one group, counting a snapshot whose installation is committed.
+/// The state of one group as stored in the tables. If a snapshot installation is committed but not
+/// finished, this is the state of that snapshot.
 pub struct StoredState {
     /// The last applied entry, or `None` if the tables have no state of the group.
     pub position: Option<Position>,
@@ -55,7 +56,8 @@ pub fn stored_groups(tables: &dyn Tables) -> Result<Vec<GroupId>, FatalError> {
     Ok(groups)
 }
 
-/// Durably deletes the rows that make a replica the owner of all its other rows.
+/// Durably deletes a replica's applied-state row and its snapshot installation marker. Without
+/// them, the replica no longer owns any of its other rows.
 pub fn delete_applied_state(tables: &dyn Tables, group: GroupId) -> Result<(), FatalError> {
     let mut batch = Batch::new();
     batch.delete(keys::applied(group));
@@ -64,7 +66,8 @@ pub fn delete_applied_state(tables: &dyn Tables, group: GroupId) -> Result<(), F
     Ok(tables.flush()?)
 }
 
-/// Deletes a replica so that a crash leaves no part of it that counts as state.
+/// Deletes a replica. Its applied state is deleted first, so any rows that are left after a crash
+/// no longer count as the replica's state.
 pub fn delete_replica(
     tables: &dyn Tables,
     group: GroupId,
@@ -94,8 +97,10 @@ pub fn delete_rows(
     })
 }
 
-/// Replaces `group` in `target` with the replica in `tables` and `journal`, whose stored state has
-/// `slots`, and applies the rest of that replica's log to the copy, committed or not.
+/// Copies the replica of `group` from `tables` and `journal` to `target`, replacing what `target`
+/// has of that group. `slots` are the slots that the source owns in its stored state.
+///
+/// The rest of the source's log, committed or not, is then applied to the copy.
 ///
 /// The source changes only as it would when its node starts: an interrupted snapshot installation
 /// is completed or discarded.
@@ -132,12 +137,13 @@ pub fn copy_rows(
     Ok(())
 }
 
-/// Makes conversation lists agree with conversations of another age, after a restore or a merge of
-/// shards. `tables` must have every slot.
+/// Makes conversation lists consistent with conversations whose state is from a different point in
+/// time, after a restore or a merge of shards. `tables` must have every slot.
 ///
-/// If a dormant entry cannot be trusted, its conversation is marked as version 0.2 marks a changed one.
-/// That works at any feature level, and the running cluster then wakes the entries. An entry that is
-/// ahead of its conversation is set back.
+/// If a dormant entry cannot be trusted, its conversation is marked as active, in the way that
+/// version 0.2 marks a changed conversation. This mark works at any feature level, and makes the
+/// running cluster wake the entries. If an entry refers to a position that its conversation has not
+/// reached, the entry is rewound.
 pub fn reconcile_lists(tables: &Arc<dyn Tables>) -> Result<(), StoreError> {
     let reader = ShardReader::new(Arc::clone(tables));
     for_each_outdated_conversation(&reader, |id| {
@@ -150,8 +156,11 @@ pub fn reconcile_lists(tables: &Arc<dyn Tables>) -> Result<(), StoreError> {
     tables.flush()
 }
 
-/// Like [`reconcile_lists`], for shards that go on with their logs, each of which may have lost its end.
-/// Returns the commands to append. `unapplied` are those in the logs that `tables` lack.
+/// Like [`reconcile_lists`], for shards that continue their existing logs, each of which may have
+/// lost its last entries.
+///
+/// Returns the commands to append. `unapplied` are the commands that are in the logs but not yet
+/// applied to `tables`.
 pub fn list_repairs(
     tables: &Arc<dyn Tables>,
     unapplied: impl IntoIterator<Item = proto::Command>,
@@ -183,7 +192,9 @@ pub fn list_repairs(
             _ => {}
         }
     }
-    // The log may record the wakes of these changes as delivered, to a shard that has lost them.
+    // These conversations have changes that are not applied yet. Their log may record that the
+    // wakes for those changes were delivered, although the receiving shard has since lost them. So
+    // wake their dormant entries again.
     for id in changed {
         if reader.dormant_members(id)?.is_none_or(|dormant| !dormant.is_empty()) {
             conversations.insert(id);
@@ -240,7 +251,8 @@ fn for_each_list_entry(
                 after = Some(*last);
                 page.iter().try_for_each(|(id, entry)| visit(&user, *id, entry))?;
             }
-            // No id has this byte, and it sorts after the terminator of the user's own keys.
+            // Continue with the next user. No user id contains the byte 1, and that byte sorts
+            // after the terminator that follows the id in this user's keys.
             from = format!("{user}\u{1}");
         }
     }
@@ -281,7 +293,7 @@ fn reconcile_entry(
     let mut batch = Batch::new();
     match reader.member(id, user)? {
         Some(member) => entry.joined = entry.joined.min(member.joined_change),
-        // No new summary would ever replace this one.
+        // The user is not a member, so no new summary would ever replace this one. Remove it.
         None if entry.summary.take().is_some() => {
             let mut head = reader.list_head(user)?;
             entry.is_woken = false;
@@ -321,10 +333,11 @@ pub fn apply_log(
     Ok(())
 }
 
-/// Durably makes the rows of `slots` the state of `group` at `state`.
+/// Durably makes the rows of `slots` the state of `group`, with `state` as its applied state.
 ///
-/// Unless it `keeps_feed`, the feed starts again beyond any earlier event number. A backup's feed
-/// may end before a split, and the shard that was split off would wait forever for its missing end.
+/// Unless `keeps_feed` is set, the event feed restarts at a number above any earlier event number.
+/// This is needed because a backup's feed may end before a split. The shard that was split off
+/// would then wait forever for the missing end of its parent's feed.
 pub fn restart_at(
     tables: &dyn Tables,
     group: GroupId,
@@ -349,11 +362,12 @@ pub fn restart_at(
     Ok(tables.flush()?)
 }
 
-/// Makes `shards` the only groups in `tables`, whose replicas may be from before or after a split.
-/// The rows of the slots stay where they are.
+/// Makes `shards` the only groups in `tables`. The replicas in `tables` may be from before or after
+/// a split. The rows of the slots stay where they are.
 ///
-/// The outbox of any other group is appended to that of the first shard, and its feed is deleted.
-/// No feed waits for its parent's any more, because that may end before the split.
+/// For every group that is not in `shards`, its outbox is appended to that of the first shard, and
+/// its feed is deleted. No shard's feed waits for its parent's feed any more, because the parent's
+/// feed may end before the split.
 pub fn assign_slots(
     tables: &dyn Tables,
     shards: &BTreeMap<GroupId, Range<u16>>,

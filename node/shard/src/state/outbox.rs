@@ -1,24 +1,29 @@
-//! Transactional outbox for cross-shard writes: adds a conversation to, or removes it from, a
-//! user's conversation list, which is stored in the user's shard. Entries are woken, and block lists
-//! and storage usage are updated, in the same way.
+//! The transactional outbox, through which one shard causes writes in another.
 //!
-//! Outbox items are part of the shard's replicated state, so they outlive this task. While this
-//! replica is the leader, the task proposes them to their users' shards, oldest first. A failed
-//! item is retried with exponential backoff while later items proceed, except that items for the
-//! same user and conversation stay in order. The task then proposes `OutboxDone` to its own shard
-//! for everything before the oldest unfinished item. Delivery is at least once: a crash or leader
-//! change repeats the items from there on, which is harmless because they are idempotent.
+//! Its main use is to add a conversation to, or remove it from, a user's conversation list, which
+//! is stored in the user's shard. It also wakes list entries, and updates block lists and storage
+//! usage.
+//!
+//! Outbox items are part of the shard's replicated state, so they outlive the task in this module.
+//! While this replica is the leader, the task proposes them to their users' shards, oldest first. A
+//! failed item is retried with exponential backoff while later items proceed, except that items for
+//! the same user and conversation stay in order. The task then proposes `OutboxDone` to its own
+//! shard for everything before the oldest unfinished item. Delivery is at least once: after a crash
+//! or a leader change, all items after the last `OutboxDone` are sent again. That is harmless,
+//! because they are idempotent.
 //!
 //! The node that starts a conversation also adds it to the lists directly
 //! (`shard::read::conversation_lists`), so users need not wait for this task.
 //!
-//! A proposal from a partitioned leader whose response was lost may take effect after later items.
-//! Each proposal therefore carries a change number, read from the current rows, so that
-//! a late removal does not affect a member who was removed and added again in the meantime. One
-//! anomaly is accepted: after a late addition, the user's list names a conversation that the user has
-//! left. The membership check in the conversation's own log still refuses access. The same can
-//! happen if a member is removed soon after `synod recover` lost changes of the conversation,
-//! because their numbers are reused.
+//! A partitioned leader may propose an item and never get the response. That proposal may still
+//! take effect, even after later items. Each proposal therefore carries a change number, read from
+//! the current rows. A removal that arrives late then does not affect a member who has been added
+//! again in the meantime.
+//!
+//! One anomaly is accepted: if an addition arrives late, the user's list names a conversation that
+//! the user has left. The membership check in the conversation's own log still refuses access. The
+//! same anomaly can occur if a member is removed soon after `synod recover` has lost changes of the
+//! conversation, because the numbers of the lost changes are reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -43,8 +48,10 @@ use tokio_util::sync::CancellationToken;
 use super::applied::OutboxCounters;
 use crate::routing::router::{RouteError, Router};
 
-/// Maximum items on their first attempt at once. Enough that the 100,000 list entries of a channel take a
-/// few hundred commits, few enough not to delay messages.
+/// The most items that are on their first delivery attempt at once.
+///
+/// It is large enough that the 100,000 list entries of a channel take only a few hundred commits,
+/// and small enough not to delay messages.
 const FIRST_ATTEMPTS_MAX: usize = 256;
 /// Maximum items that are read but not yet delivered. Once this many wait for failing shards, all
 /// later items wait too.
@@ -99,8 +106,8 @@ struct PendingItem {
     backoff: Duration,
 }
 
-/// Delivery progress within one term. It is discarded on a leader change, because another leader
-/// may since have repeated items that were already delivered here.
+/// The progress of delivery within one term. It is discarded on a leader change, because another
+/// leader may since have sent items again that this replica had already delivered.
 #[derive(Default)]
 struct DeliveryProgress {
     /// All items up to this number have been read from the tables.
@@ -167,7 +174,8 @@ impl Outbox {
         };
         let drained = stop.run_until_cancelled(self.drain(propose_done)).await;
         if let Some(Err(fatal)) = drained {
-            // Returning before the node stops terminates the process.
+            // Logging the error is enough: the process terminates if this task returns before the
+            // node stops.
             tracing::error!(%fatal, group = %self.group, "outbox task failed: cannot read the shard's outbox");
         }
     }
@@ -208,7 +216,8 @@ impl Outbox {
             }
             for (number, op) in self.next_items(current.counters, &mut progress)? {
                 let routed = match self.encode_command(&op) {
-                    // One damaged conversation must not hold up the items of all others.
+                    // If the rows that the command needs are damaged, fail only this item and retry
+                    // it later. One damaged conversation must not hold up the items of all others.
                     Err(error) if error.is_damage() => ready(Err(RouteError::Unreadable)).boxed(),
                     command => self.router.submit(op.user().slot(), command?).boxed(),
                 };
@@ -228,7 +237,8 @@ impl Outbox {
             }
             tokio::select! {
                 Some(first) = in_flight.next() => {
-                    // All finished items at once, so that one scan replaces them.
+                    // Handle all finished items at once. The items that replace them can then be
+                    // read in a single scan.
                     let others = std::iter::from_fn(|| in_flight.next().now_or_never().flatten());
                     for (number, op, result) in std::iter::once(first).chain(others) {
                         // Any outcome completes the item, even a refusal (unknown user, full block list).
@@ -292,7 +302,8 @@ impl Outbox {
         let range = KeyRange::new(start, keys::outbox_range(self.group).end);
         let rows = self.tables.scan(range, Direction::Ascending, capacity)?;
         if rows.len() < capacity {
-            // There are no more rows. Numbers without a row were moved to another group by a split.
+            // There are no more rows. If some item numbers had no row, a split has moved those
+            // items to another group.
             progress.read_up_to = counters.next - 1;
         }
         for (key, value) in rows {
@@ -346,23 +357,26 @@ impl Outbox {
         Ok(proto::encode_user_command(user, &command))
     }
 
-    /// Returns the number of the change that added the user, and of the last change as of which the
-    /// user was not a member. Each is 0 if there is no such change.
+    /// Returns two change numbers: the change that added the user, and the last change as of which
+    /// the user was not a member. Each is 0 if there is no such change.
     ///
-    /// For a channel they are membership epochs: one at or after the user's join, and one before it.
+    /// For a channel, the numbers are membership epochs: the first is at or after the user's join,
+    /// and the second is before it.
     fn membership_bounds(
         &self,
         user: &UserId,
         conversation: ConversationId,
     ) -> Result<(ChangeNumber, ChangeNumber), FatalError> {
         let unspecified = (ChangeNumber(0), ChangeNumber(0));
-        // Read the head first, so that a user added between the two reads is seen as a member.
+        // Read the head before the member row. A user who is added between the two reads is then
+        // seen as a member.
         let Some(head) = self.head(conversation)? else { return Ok(unspecified) };
         let last = head.invitation_epoch();
         if head.is_channel()
             && self.tables.get(&keys::channel_member(conversation, user))?.is_some()
         {
-            // The row does not say in which epoch the user joined, but none is later than this.
+            // The member row does not record the epoch in which the user joined. The current epoch
+            // is an upper bound.
             let current = self.head(conversation)?.map_or(last, |head| head.invitation_epoch());
             return Ok((current, ChannelHead::FIRST_EPOCH));
         }

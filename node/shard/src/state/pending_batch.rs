@@ -41,26 +41,28 @@ pub(super) struct OutboxPosition {
 pub(super) struct PendingBatch {
     /// The log index of the entry that is being applied.
     pub(super) index: u64,
-    /// The feature level of that entry; 0 below level 3.
+    /// The feature level of that entry. It is 0 for any level below 3.
     pub(super) level: u32,
     /// The list entries that the proposer of the current command should wake.
     pub(super) wake: Option<Arc<proto::Wake>>,
     /// The writes that are already encoded.
     encoded: Batch,
-    /// Patches without their edited fields.
+    /// The message patches that this batch writes, without their edited fields.
     patches: BTreeMap<(ConversationId, Seq), MessagePatch>,
     /// Messages to be rewritten without their content.
     erased: BTreeMap<(ConversationId, Seq), Arc<Message>>,
-    /// Bytes of the rows of new messages, their deduplication records and key backup entries.
+    /// The total bytes of the rows of new messages, of their deduplication records, and of key
+    /// backup entries.
     pub(super) message_bytes: u64,
     /// Bytes of message content that this batch erases; at least 1 for each erased message.
     pub(super) erased_bytes: u64,
-    /// The bytes that the current command pays for besides those that it reads: what it writes, and
-    /// what the event feed will read for it.
+    /// The bytes that the current command is charged for, apart from those that it reads. These are
+    /// the bytes that it writes, and those that the event feed will read because of it.
     pub(super) charged_bytes: usize,
-    /// The current command has changed no row. A restore loses a command that claims this wrongly.
+    /// Whether the current command has changed no row. The log archive omits such commands, so if
+    /// this is set wrongly, a restore loses the command.
     pub(super) is_no_op: bool,
-    /// The earlier commands of which that was true.
+    /// The earlier commands of this batch that changed no row.
     pub(super) no_ops: Vec<NoOpRange>,
     /// Conversations whose retention period changed.
     retention_changed: BTreeSet<ConversationId>,
@@ -73,12 +75,14 @@ pub(super) struct PendingBatch {
     accounts: BTreeSet<UserId>,
     settings: BTreeSet<UserId>,
     devices: BTreeSet<(UserId, DeviceId)>,
-    /// The changes of conversations that only one user can see: to their list entry, or a hidden read.
+    /// The conversation changes that only one user can see: a change to that user's list entry, or
+    /// a hidden read.
     pub(super) private_changes: BTreeSet<(ConversationId, UserHash)>,
-    /// Those of `conversations` that have had no other change.
+    /// The conversations in `conversations` that have had only private changes.
     only_private: BTreeSet<ConversationId>,
     block_list_entries: BTreeSet<(UserId, UserId)>,
-    /// Rows that commands read from the tables every time, by key; `None` deletes one.
+    /// New values for rows that are not cached, and that commands therefore read from the tables
+    /// every time. A value of `None` deletes the row.
     pub(super) uncached_rows: BTreeMap<Bytes, Option<Bytes>>,
     /// Changes to assets, storage usage and grant epochs.
     pub(super) assets: PendingAssetWrites,
@@ -90,8 +94,8 @@ pub(super) struct PendingBatch {
     pub(super) feed: PendingFeed,
     /// Raft groups created by splits in this batch.
     pub(super) splits: Vec<PendingSplit>,
-    /// Changed conversations, each with whether its head changed. The caches recount these and
-    /// `users` after the batch.
+    /// The changed conversations, each with a flag that says whether its head changed. After the
+    /// batch, the caches recount the rows of these conversations, and of the users in `users`.
     pub(super) conversations: BTreeMap<ConversationId, bool>,
     pub(super) users: BTreeSet<UserId>,
 }
@@ -112,8 +116,8 @@ impl PendingBatch {
         self.erased.get(&(id, seq)).cloned()
     }
 
-    /// Returns the row of a message stored by this batch. A linear scan: it is only needed when a
-    /// message is changed or retried in the batch that stores it.
+    /// Returns the row of a message that this batch stores. A linear scan is fast enough, because
+    /// this is only needed when a message is changed or retried in the same batch that stores it.
     pub(super) fn find_encoded(&self, key: &Bytes) -> Option<Bytes> {
         let change = self.encoded.changes().iter().rev().find(|change| change.key == *key)?;
         change.value.clone()
@@ -133,8 +137,8 @@ impl PendingBatch {
         self.uncached_rows.insert(key, Some(value));
     }
 
-    /// Records whether all members can see what a command changed in a conversation, or it is
-    /// `private_to` one. Must precede [`Self::record_conversation`].
+    /// Records whether a command's change to a conversation is visible to all members, or is
+    /// `private_to` one of them. Must be called before [`Self::record_conversation`].
     pub(super) fn record_visibility(
         &mut self,
         id: ConversationId,
@@ -179,7 +183,7 @@ impl PendingBatch {
         if let Some(image) = &changed.group_avatar {
             let row = (!image.is_empty()).then(|| Bytes::copy_from_slice(image));
             self.uncached_rows.insert(keys::group_avatar(id), row);
-            // An earlier image must leave the disk like the text of a deleted message.
+            // An earlier image must be erased from the disk, like the text of a deleted message.
             self.erased_bytes += 1;
         }
         self.retention_changed.extend(changed.retention.then_some(id));
@@ -207,7 +211,8 @@ impl PendingBatch {
         if stored_before != stores {
             self.members.extend(state.members.keys().map(|user| (id, user.clone())));
         }
-        // No command both adds and removes members.
+        // No command both adds and removes members, so comparing the counts detects every change of
+        // membership.
         if (stored_before || stores) && members_before != state.members.len() {
             self.receipts.insert(id);
         }
@@ -221,8 +226,11 @@ impl PendingBatch {
         }
     }
 
-    /// Writes a user's usage row with its value at this command. Messages change the usage without
-    /// writing the row, so its value at the end of the batch would depend on where batches end.
+    /// Writes a user's usage row with the value that it has after the current command.
+    ///
+    /// The row must be encoded now, not at the end of the batch. Later messages in the batch change
+    /// the cached usage without writing the row. The stored value would then depend on where a
+    /// replica's batches end, and could differ between replicas.
     pub(super) fn put_usage(&mut self, id: ConversationId, user: &UserId, usage: Option<&Usage>) {
         put_or_delete(&mut self.encoded, keys::usage(id, user), usage.map(row::encode_usage));
     }
@@ -309,8 +317,8 @@ impl PendingBatch {
         self.erased.extend(erased.map(|message| ((id, seq), message)));
     }
 
-    /// Deletes an expired message, and moves what the answer to a retry needs to its deduplication
-    /// record.
+    /// Deletes an expired message. The fields that are needed to answer a retry of its send are
+    /// moved to its deduplication record.
     pub(super) fn remove_message(&mut self, message: &Message) {
         let &Message { conversation: id, seq, at, order, .. } = message;
         self.erased.remove(&(id, seq));

@@ -28,7 +28,8 @@ use super::targets::RowSource;
 pub(super) struct PrefetchResult {
     pub(super) prefetched: PrefetchedRows,
     pub(super) dedup_key: Option<Bytes>,
-    /// For a send: the unexpired message that has its id, which is left to [`targets`](super::targets).
+    /// For a send: the seq of the unexpired message that already has the same message id. Reading
+    /// that message is left to [`targets`](super::targets).
     pub(super) prior_seq: Option<Seq>,
 }
 
@@ -67,9 +68,12 @@ fn for_send(
 ) -> Result<PrefetchResult, FatalError> {
     let key = keys::message_ref(id, MessageIdHash::new(id, &message.message_id), message.device);
     let mut prefetched = PrefetchedRows::default();
-    // A device that has never sent to this conversation has used no message id in it.
+    // The deduplication record need not be read for a device that has never sent to this
+    // conversation, because it cannot have used the message id.
     let may_have_sent = state.is_some_and(|state| {
-        // The device may be among the ended ones, whose message ids stay used, or in an author row.
+        // A device without a sender state may still have sent messages, in two cases. Its session
+        // may have ended, which removes the state but leaves its message ids used. Or the
+        // conversation is a channel, which may keep the device's state in an author row.
         state.sender_states.contains_key(&message.device)
             || state.member_histories.contains_key(&message.sender)
             || state.head.is_channel()
@@ -112,8 +116,11 @@ fn for_change(
     Ok(PrefetchResult { prefetched, dedup_key: Some(key), prior_seq: None })
 }
 
-/// Returns the deduplication record of `prior`, a deletion, a pin or a reaction. A reaction whose text is
-/// gone cannot be compared, so it matches any reaction that is `retried`.
+/// Derives the deduplication record of the earlier change `prior`, which is a deletion, a pin or a
+/// reaction.
+///
+/// If `prior` is a reaction whose text has been erased, the text cannot be compared with that of
+/// the `retried` command. The record then uses the retried text, so it matches any reaction.
 fn derive_dedup_record(
     tables: &dyn Tables,
     pending: &PendingBatch,
@@ -134,7 +141,7 @@ fn derive_dedup_record(
     Ok(ChangeDedupRecord { number: prior.number, at: prior.at, digest, text_digest: None })
 }
 
-/// Prefetches the size of the custom data that an update of a group replaces.
+/// Prefetches the size of a group's current custom data, if the command replaces that data.
 fn for_custom(
     tables: &dyn Tables,
     pending: &PendingBatch,
@@ -213,8 +220,8 @@ fn for_channel(
     Ok(())
 }
 
-/// Prefetches the rows of the channel authors that a command may change. `prefetched` must have the
-/// message that it changes.
+/// Prefetches the rows of the channel authors that a command may change. If the command changes a
+/// message, `prefetched` must already hold that message.
 pub(super) fn for_channel_authors(
     source: RowSource<'_>,
     state: &Conversation,
@@ -265,7 +272,7 @@ pub(super) fn read_patch(
     Ok(stored.unwrap_or_default())
 }
 
-/// Completes a result of [`read_patch`].
+/// Adds the edited fields to a patch that [`read_patch`] has returned.
 pub(super) fn add_edited_fields(
     tables: &dyn Tables,
     pending: &PendingBatch,

@@ -37,7 +37,8 @@ pub struct ShardReader {
     pub(crate) tables: Arc<dyn Tables>,
 }
 
-/// More rows than the state of a conversation without a receipt summary usually has.
+/// The row limit of the first scan of a conversation's state. A conversation without a receipt
+/// summary usually has fewer rows than this.
 const SMALL_STATE_ROWS: usize = 128;
 
 impl ShardReader {
@@ -54,15 +55,19 @@ impl ShardReader {
         Ok(row.applied.position.map_or(0, |position| position.index))
     }
 
-    /// Returns a conversation's state, without its messages. Reads a row per member and device, so
-    /// prefer [`Self::view`]. It has only the owners and admins of a channel.
+    /// Returns a conversation's state, without its messages. For a channel, the only members
+    /// included are the owners and admins.
+    ///
+    /// This reads a row per member and device, so prefer [`Self::view`].
     pub fn conversation(&self, id: ConversationId) -> Result<Option<Conversation>, StoreError> {
         Ok(load::conversation(&*self.tables, id)?.state)
     }
 
-    /// Returns a conversation's view for `users`. A large group costs three rows and two for each
-    /// user, whatever its size. A channel costs a bounded scan and one row for each user. Any other
-    /// conversation is scanned whole.
+    /// Returns a conversation's view for `users`.
+    ///
+    /// For a large group, whatever its size, this reads three rows plus two for each user. For a
+    /// channel, it takes a bounded scan plus one row for each user. Any other conversation is
+    /// scanned whole.
     pub fn view(
         &self,
         id: ConversationId,
@@ -79,7 +84,8 @@ impl ShardReader {
         if let Some(view) = self.stored_view(id, read_members)? {
             return Ok(Some(view));
         }
-        // Most conversations need only this scan. A channel's state may be large, and is not needed.
+        // For most conversations, this limited scan reads the whole state. The state of a channel
+        // may be larger, but its view does not need all of it.
         let range = keys::conversation_range(id);
         let rows = self.tables.scan(
             KeyRange::new(range.start, range.end),
@@ -98,9 +104,11 @@ impl ShardReader {
         conversation.map(|loaded| self.view_of(id, &loaded, users)).transpose()
     }
 
-    /// Returns a conversation's view for all its members. With a receipt summary, this reads the
-    /// head once, and the summary and member rows twice. Without one, it reads the device rows too.
-    /// It has only the owners and admins of a channel.
+    /// Returns a conversation's view for all its members. For a channel, the view has only the
+    /// owners and admins.
+    ///
+    /// If the conversation has a receipt summary, this reads the head once, and the summary and
+    /// member rows twice. Otherwise it reads the device rows too.
     pub fn view_of_all_members(
         &self,
         id: ConversationId,
@@ -141,8 +149,11 @@ impl ShardReader {
         Ok(ConversationView::of_channel(head, rows))
     }
 
-    /// Reads a view from a group's receipt summary. Returns `None` if there is none, or if one of
-    /// the rows of `read_members` changed meanwhile, because it may then disagree with the others.
+    /// Reads a view from a group's receipt summary.
+    ///
+    /// Returns `None` if there is no summary. It also returns `None` if one of the rows that
+    /// `read_members` reads has changed meanwhile, because that row may then be inconsistent with
+    /// the others.
     fn stored_view(
         &self,
         id: ConversationId,
@@ -159,7 +170,8 @@ impl ShardReader {
         Ok(rows.map(|(head, receipts)| ConversationView { head, receipts, members }))
     }
 
-    /// Returns the claim on all spellings of a lowercase user or group id.
+    /// Returns the claim on a user or group id, given in lowercase. The claim covers all ids that
+    /// differ from it only in letter case.
     pub fn name_claim(&self, lowercase: &UserId) -> Result<Option<NameClaim>, StoreError> {
         self.read_row(&keys::name_claim(lowercase), row::decode_name_claim)
     }
@@ -252,11 +264,12 @@ impl ShardReader {
         self.read_row(&keys::member_history(id, user), row::decode_member_history)
     }
 
-    /// Returns the messages in `range`, in its order. A read of more than a few on behalf of a
-    /// user belongs in [`scan`](history::scan), which also bounds its bytes.
+    /// Returns the messages in `range`, in the range's direction. To read more than a few messages
+    /// for a user, use [`scan`](history::scan), which also limits the bytes.
     ///
-    /// Expired messages have no rows. A long range must start after them, or the scan steps over
-    /// the tombstones that their deletion has left in the tables.
+    /// Expired messages have no rows, but their deletion has left tombstones in the tables. A long
+    /// range must start after the expired messages, or the scan has to step over all those
+    /// tombstones.
     pub fn messages(
         &self,
         id: ConversationId,
@@ -330,7 +343,7 @@ impl ShardReader {
         self.read_row(&keys::group_info(id), row::decode_group_info)
     }
 
-    /// Returns all members. Of a channel, only its owners and admins.
+    /// Returns all members. For a channel, returns only its owners and admins.
     pub fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError> {
         self.member_rows(id, row::decode_member)
     }
@@ -480,7 +493,8 @@ impl ShardReader {
             let start = after.map_or(range.start, |after| keys::prefix_end(&key(user, after)));
             self.tables.scan(KeyRange::new(start, range.end), Direction::Ascending, limit)
         };
-        // The list is read first, so that an entry that leaves it meanwhile is found as a former one.
+        // Read the list before the former entries. An entry that is removed from the list between
+        // the two scans is then still found, as a former entry.
         let listed = scan(keys::list_entry_range(user), keys::list_entry)?;
         let former = scan(keys::former_list_entry_range(user), keys::former_list_entry)?;
         let listed = listed.iter().map(|(key, _)| keys::decode_list_entry(key));
@@ -501,7 +515,8 @@ impl ShardReader {
         self.read_row(&keys::asset(id), row::decode_asset)
     }
 
-    /// Returns a conversation's grant epoch: its messages rely on no asset grant older than this.
+    /// Returns a conversation's grant epoch. None of the conversation's messages relies on an asset
+    /// grant that is older than this epoch.
     pub fn grant_epoch(&self, id: ConversationId) -> Result<GrantEpoch, StoreError> {
         Ok(self.read_row(&keys::grant_epoch(id), row::decode_grant_epoch)?.unwrap_or_default())
     }
@@ -574,8 +589,8 @@ impl ShardReader {
     /// Returns those of `slots` that contain rows, or did until recently. The default engine reads
     /// no file for this.
     ///
-    /// After a read error, all remaining slots are included, so the caller gets the error when it
-    /// reads them.
+    /// If a read fails, all slots that have not been checked yet are included in the result. The
+    /// caller then gets the error when it reads those slots.
     pub fn occupied_slots(&self, slots: Range<u16>) -> Vec<u16> {
         let mut from = slots.start;
         let mut found = Vec::new();

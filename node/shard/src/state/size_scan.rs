@@ -1,8 +1,9 @@
 //! Measures the bytes of keys and values in each slot of a shard, in bounded steps.
 //!
-//! The default engine knows these sizes, but asking it costs a flush. So the first step reads rows,
-//! which is all that a tiny shard needs, and the second asks. Other engines are read to the end.
-//! That holds no snapshot, so each step sees the latest rows.
+//! The default storage engine knows these sizes, but asking it costs a flush. So the first step
+//! reads rows instead, which is enough to measure a tiny shard completely. Only if rows remain does
+//! the second step ask the engine. With other engines, all rows are read. The scan holds no
+//! snapshot, so each step sees the latest rows.
 
 use std::ops::Range;
 

@@ -1,9 +1,9 @@
 //! A lazy view of a shard's complete state, used to send a Raft snapshot.
 //!
 //! It yields, in key order, the rows of the shard's slots, the applied-state row with the outbox
-//! counters, the outbox and the feed. On an engine without checkpoints these are opened one after
-//! another. They are still consistent, because the state machine that opens them is
-//! their only writer.
+//! counters, the outbox and the feed. If the storage engine has no checkpoints, the views of these
+//! four ranges are opened one after another. They are still consistent with each other, because the
+//! state machine that opens them is their only writer, and writes nothing in between.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -25,7 +25,8 @@ pub fn shard_ranges(group: GroupId, slots: Range<u16>) -> [KeyRange; 4] {
 
 /// A lazy iterator over all rows of a shard.
 pub(super) struct SnapshotView {
-    /// Becomes the only part at the first read.
+    /// The pending checkpoint, if the storage engine supports checkpoints. The first read waits
+    /// until it is ready, and then makes it the only element of `parts`.
     checkpoint: Option<PendingCheckpoint>,
     parts: VecDeque<Box<dyn RowView>>,
 }

@@ -1,9 +1,13 @@
-//! Shard splits: from one log entry on, some of the shard's slots belong to a new Raft group.
+//! Applies shard splits. From the split's log entry on, some of the shard's slots belong to a new
+//! Raft group.
 //!
-//! The new group's initial state is written in the same batch: its applied position (the index of
-//! this entry, with a synthetic term and node), its membership (this group's at that entry), its
-//! slots, and the outbox items of the conversations in those slots. The rows of the slots
-//! themselves are not touched.
+//! The batch that applies the split also writes the new group's initial state:
+//! * its applied position, which is the index of this entry with a synthetic term and node,
+//! * its membership, which is that of this group at this entry,
+//! * its slots,
+//! * the outbox items of the conversations in those slots.
+//!
+//! The rows of the slots themselves are not touched.
 
 use std::ops::Range;
 

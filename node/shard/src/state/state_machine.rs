@@ -25,8 +25,8 @@ use super::snapshot_view::SnapshotView;
 use super::split::PendingSplit;
 use crate::routing::router::SlotOwners;
 
-/// How long a batch may keep the Raft group's thread. A full entry of messages takes less, and so
-/// needs no other thread.
+/// How long a batch may occupy the Raft group's thread before it continues on another thread. A log
+/// entry that is full of messages takes less time than this, and so never has to switch threads.
 const TIME_SLICE: Duration = Duration::from_millis(10);
 
 /// This node's replica of one shard's state machine.
@@ -42,12 +42,16 @@ pub struct ShardStateMachine {
     owners: SlotOwners,
     /// The batch between `start_apply` and `finish_apply`.
     unfinished: Option<ApplyRun>,
-    /// The state before the current batch, to which a damaged row makes it return.
+    /// The state before the current batch. The state machine rolls back to it if the batch hits a
+    /// damaged row.
     before_batch: AppliedRow,
     /// The command that met the damaged row.
     failed_command: Option<CommandPosition>,
-    /// Whether the last batch had to read table files. With more data than memory the next one will
-    /// too, and waiting for the disk would hold up all other groups of the Raft thread.
+    /// Whether the last batch had to read table files.
+    ///
+    /// If so, the data does not fit in memory, and the next batch will probably read files too.
+    /// That batch should not run on the Raft thread, where waiting for the disk would hold up all
+    /// other groups on the thread.
     has_read_files: bool,
 }
 
@@ -117,7 +121,8 @@ impl ShardStateMachine {
         Self::open(group, initial_slots, tables, listener, outbox, owners)
     }
 
-    /// Sets the size of the caches of all shards on this node, of which this one takes its share.
+    /// Sets the total size of the caches of all shards on this node. This shard uses its share of
+    /// that size.
     pub fn with_cache_bytes(mut self, bytes: u64) -> Self {
         self.executor.set_cache_bytes(bytes);
         self
@@ -253,8 +258,8 @@ impl ShardStateMachine {
             let bytes = pending.message_bytes as i64 - pending.erased_bytes as i64;
             self.listener.on_resized(self.group, bytes);
         }
-        // After the events, so that a listener that has consumed all events posted so far is up to
-        // date with this index.
+        // Report the applied index only after the events, so that a listener that has consumed all
+        // events posted so far is up to date with this index.
         let index = self.applied.position.map_or(0, |position| position.index);
         if !pending.private_changes.is_empty() {
             self.listener.on_private_changes(self.group, index, &pending.private_changes);
@@ -264,8 +269,8 @@ impl ShardStateMachine {
         Ok(())
     }
 
-    /// Sets the initial applied state of any group that the entry just applied split off: the group
-    /// starts after that entry.
+    /// If the entry that was just applied has split off any groups, sets their initial applied
+    /// state. Each new group starts after that entry.
     fn set_split_states(&self, pending: &mut PendingBatch) -> Result<(), FatalError> {
         let at = self.applied.position.expect("an entry has been applied").index;
         for split in pending.splits.iter_mut().filter(|split| split.initial_state.is_none()) {
@@ -328,7 +333,8 @@ impl StateMachine for ShardStateMachine {
     }
 
     fn may_block(&self) -> bool {
-        // The first entries may have to move an unfinished initial snapshot out of the way.
+        // Applying a replica's first entries may block too: if an initial snapshot installation is
+        // unfinished, its rows must first be moved to the staging range.
         self.applied.position.is_none() || self.tables.would_block() || self.has_read_files
     }
 
@@ -347,7 +353,8 @@ impl StateMachine for ShardStateMachine {
         let mut unreadable = BTreeSet::new();
         let mut failed_before = None;
         loop {
-            // Otherwise a command would be left out because of a block that held nothing of value.
+            // First let the tables turn any damaged blocks into lost ranges. Otherwise a command
+            // could be skipped because of a damaged block that held no rows that matter.
             self.tables.lost_ranges()?;
             let mut run = ApplyRun::new(entries.clone());
             run.unreadable.clone_from(&unreadable);
@@ -358,7 +365,9 @@ impl StateMachine for ShardStateMachine {
             let Some(failed) = self.failed_command.take().filter(|_| error.is_damage()) else {
                 return Err(error);
             };
-            // The first failure may be of a block that has just been found to be bad.
+            // Skip a command only when it fails twice in a row. The first failure may come from a
+            // block that has only just been found to be bad. Once the lost ranges are updated, the
+            // command may succeed.
             if failed_before.replace(failed) == Some(failed) {
                 tracing::warn!(group = %self.group, index = failed.0, %error, "refusing a command that needs a lost row");
                 unreadable.insert(failed);
@@ -412,8 +421,9 @@ impl StateMachine for ShardStateMachine {
         self.listener.on_state_replaced(slots.clone());
         let index = self.applied.position.map_or(0, |position| position.index);
         self.listener.on_started(self.group, slots.clone(), index);
-        // After the listener has released the readers of the old slots, because the rows of any
-        // slots that the snapshot lacks may be deleted from here on.
+        // Record the new slots only now, after the listener has released the readers of the old
+        // slots. Once they are recorded, the rows of any slots that the snapshot lacks may be
+        // deleted.
         self.owners.hold(self.group, slots)?;
         Ok(())
     }

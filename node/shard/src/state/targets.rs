@@ -1,7 +1,11 @@
-//! Prefetches as little of a changed or retried message as `chat` needs, and caches what decides a refusal.
+//! Prefetches the *target* of a command: the existing message that it changes or retries.
 //!
-//! A header is not a row of its own, so a miss reads the message. That happens once after a restart
-//! or an eviction, and the proposer pays for it.
+//! It reads only as much of the message as `chat` needs, and caches the parts that decide whether a
+//! command is refused.
+//!
+//! A message's header is not stored in a row of its own, so a cache miss reads the whole message.
+//! That happens once after a restart or an eviction, and the command's proposer is charged for the
+//! read.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,10 +22,11 @@ use super::cache::{CacheWeight, RowCache};
 use super::pending_batch::PendingBatch;
 use super::prefetch::{add_edited_fields, read_message, read_patch};
 
-/// The capacity of each of a shard's three caches, at about 150 bytes a row. An account on the default
-/// quota cannot store so many of the largest messages.
+/// The capacity of each of a shard's three caches, in rows of about 150 bytes. It exceeds the
+/// number of maximum-size messages that an account on the default quota can store.
 const CACHED_ROWS_MAX: usize = 8192;
-/// Smaller rows are not cached: they are cheap to read again, and would evict the large ones.
+/// Only rows of at least this size are cached. Smaller ones are cheap to read again, and would
+/// evict the large ones.
 const LARGE_BYTES_MIN: usize = 4 << 10;
 
 impl CacheWeight for MessageHeader {
@@ -36,7 +41,7 @@ impl CacheWeight for PatchSummary {
     }
 }
 
-/// What a send is compared with if its id is that of a stored message.
+/// The parts of a stored message that a send with the same message id is compared with.
 struct PriorSend {
     record: SendDedupRecord,
     mentions: BTreeSet<UserId>,
@@ -86,7 +91,7 @@ pub(super) struct RowSource<'a> {
     pub(super) id: ConversationId,
 }
 
-/// The headers and digests of large messages, and the summaries of large patches.
+/// A cache of the headers and digests of large messages, and of the summaries of large patches.
 pub(super) struct TargetCache {
     headers: RowCache<(ConversationId, Seq), MessageHeader>,
     sends: RowCache<(ConversationId, Seq), PriorSend>,
@@ -102,7 +107,8 @@ impl TargetCache {
         }
     }
 
-    /// Adds to `rows`, which has everything else, what `command` needs of the message that it changes.
+    /// Adds to `rows` the parts of the target message that `command` needs in order to change it.
+    /// All other rows must be in `rows` already.
     pub(super) fn prefetch(
         &mut self,
         source: RowSource<'_>,
@@ -132,7 +138,8 @@ impl TargetCache {
         }
     }
 
-    /// Adds to `rows` what a send needs of message `seq`, which has the same id and must exist.
+    /// Adds to `rows` the parts of message `seq` that a send with the same message id is compared
+    /// with. That message must exist.
     pub(super) fn prefetch_prior_send(
         &mut self,
         source: RowSource<'_>,
@@ -232,7 +239,7 @@ impl TargetCache {
         }
     }
 
-    /// Follows what a command has written.
+    /// Updates the caches to match what a command has written.
     pub(super) fn update(&mut self, id: ConversationId, writes: &WriteSet) {
         if let Some(message) = &writes.message
             && let Some(record) = writes.dedup

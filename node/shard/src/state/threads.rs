@@ -1,5 +1,5 @@
-//! Maintains the index of each thread's replies, and their number in its first message's patch. Both
-//! are derived from the messages that have content.
+//! Maintains the index of each thread's replies, and the reply count in the patch of the thread's
+//! first message. Both include only the replies whose content has not been erased.
 
 use bytes::Bytes;
 use chat::{ConversationHead, Message};
@@ -10,7 +10,8 @@ use store::tables::Tables;
 use super::pending_batch::PendingBatch;
 use super::prefetch::read_patch;
 
-/// Records that `message` was stored if `exists`, and otherwise that its content was erased.
+/// Updates the thread of `message`. If `exists` is set, the message has just been stored. Otherwise
+/// its content has just been erased.
 pub(super) fn record_reply(
     tables: &dyn Tables,
     pending: &mut PendingBatch,
@@ -21,7 +22,8 @@ pub(super) fn record_reply(
     let id = message.conversation;
     let Some(root) = message.body.thread else { return Ok(()) };
     pending.uncached_rows.insert(keys::reply(id, root, message.seq), exists.then(Bytes::new));
-    // An expired message has no patch.
+    // Update the reply count only if the thread's first message has not expired. An expired message
+    // has no patch to store the count in.
     if root > head.expired {
         let mut patch = read_patch(tables, pending, id, root)?;
         patch.replies = patch.replies.saturating_add_signed(if exists { 1 } else { -1 });

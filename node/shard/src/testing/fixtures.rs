@@ -186,8 +186,8 @@ impl FakeCluster {
         id
     }
 
-    /// Arms a race: right after the next membership lookup, `by` removes `member` from the group,
-    /// renames it to `secret` and sends the message `secret`.
+    /// Sets up a race. Right after the next membership lookup, `by` removes `member` from the
+    /// group, renames the group to `secret` and sends the message `secret`.
     pub fn remove_during_read(
         self: &Arc<Self>,
         id: ConversationId,

@@ -20,7 +20,7 @@ pub enum Outage {
     NoReplica,
 }
 
-/// Routes to a cluster in which `slot` is a shard of its own, without a leader.
+/// A router for a cluster in which `slot` is a shard of its own, and that shard has no leader.
 struct LeaderlessSlot {
     fake: Arc<FakeCluster>,
     slot: u16,
@@ -47,7 +47,8 @@ impl RouterBackend for LeaderlessSlot {
 }
 
 impl FakeCluster {
-    /// Returns the shards of this cluster while the one that consists of `slot` has an `outage`.
+    /// Returns the shards of this cluster as they appear during an `outage` of one shard, which
+    /// consists of only `slot`.
     pub fn shards_during(self: &Arc<Self>, outage: Outage, slot: u16) -> Shards {
         let mut local =
             vec![self.new_local_shard(1, 0..slot), self.new_local_shard(2, slot + 1..SLOTS)];

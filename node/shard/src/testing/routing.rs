@@ -18,7 +18,8 @@ const UNAVAILABLE: RouteError = RouteError::Unavailable { retry_after: Duration:
 /// A fault that affects one submitted command.
 #[derive(Debug)]
 pub enum InjectedFault {
-    /// The command is unaffected, so that the next fault hits a later one.
+    /// No fault is injected into this command. Use it to make the next fault in the queue hit a
+    /// later command.
     Skip,
     /// The command is refused, because the shard's proposal queue is full.
     QueueFull,

@@ -1,5 +1,7 @@
-//! One cleanup pass for one user. It removes a deleted user from their conversations, or else the
-//! rows of the user's ended (signed-out) devices. It also deletes discarded key backups.
+//! Runs one cleanup pass for one user.
+//!
+//! For a deleted user, the pass removes them from their conversations. For any other user, it
+//! removes the rows of their ended (signed-out) devices. It also deletes discarded key backups.
 
 use std::pin::pin;
 
@@ -22,8 +24,11 @@ use store::StoreError;
 use super::CleanupWorker;
 use super::shared::{erase_reactions, hand_over, propose_all, propose_step};
 
-/// How long the rows of an ended device stay, so that its commands in flight are applied first. Nodes
-/// accept a session for up to 5 s after its end, and then try to route a command for up to 5 s.
+/// How long the rows of an ended device are kept, so that its commands that are still in flight are
+/// applied before the rows are removed.
+///
+/// Nodes accept a session for up to 5 s after its end, and then try to route a command for up to 5
+/// s.
 const GRACE_MS: u64 = 10_000;
 /// Conversations of one user that are cleaned up concurrently.
 const CONCURRENT_CONVERSATIONS: usize = 8;
@@ -46,18 +51,19 @@ pub(super) fn is_due(cleanup: &Cleanup, now: Timestamp) -> bool {
         || cleanup.ended.values().any(|at| *at <= grace_cutoff(now))
 }
 
-/// Returns the latest time at which a session can have ended if its [`GRACE_MS`] is over at `now`.
+/// Returns the cutoff time: for sessions that ended up to then, [`GRACE_MS`] has passed at `now`.
 fn grace_cutoff(now: Timestamp) -> Timestamp {
     Timestamp(now.0.saturating_sub(GRACE_MS))
 }
 
 impl CleanupWorker {
-    /// Does all pending work of `user`, and records that in their shard.
+    /// Does all pending cleanup of `user`, and records in their shard that it is done.
     pub(super) async fn clean_up(&self, user: &UserId) -> Result<(), Problem> {
         let ended_up_to = grace_cutoff(self.clock.now());
         let Account { state, cleanup, .. } = self.current_account(user).await?;
-        // A discarded backup no longer counts against the quota, so a failure in another shard must
-        // not stop its purge.
+        // Run the two steps independently, so that a failure in another shard cannot stop the purge
+        // of key backups. A discarded backup no longer counts against the quota, so only the purge
+        // limits the space that it takes.
         let (visited, purged) = join(
             Box::pin(self.clean_up_content(user, state, cleanup.erase, ended_up_to)),
             Box::pin(self.purge_key_backups(user, state)),
@@ -86,8 +92,8 @@ impl CleanupWorker {
         self.assets.delete_uploads(user, erase).await
     }
 
-    /// Reads this node's replica of the shard of `user`. Fails if the shard has moved away, which
-    /// leaves the pass to its next leader.
+    /// Reads this node's replica of the shard of `user`. Fails if the shard has moved away. The
+    /// shard's next leader then runs the pass.
     fn read_user_rows<T>(
         &self,
         user: &UserId,
@@ -165,7 +171,8 @@ impl CleanupWorker {
                 (entry.summary.is_some(), UserCommand::DiscardSummary { conversation }),
             ];
             for (_, command) in commands.iter().filter(|(is_set, _)| *is_set) {
-                // Refused only if the entry is gone.
+                // The outcome can be ignored, because the command is refused only if the entry no
+                // longer exists.
                 propose_to_user(self.shards.router(), user, command).await?;
             }
         }
@@ -227,7 +234,8 @@ impl CleanupWorker {
             ConversationKind::Group { .. } if participation.view.head.is_channel() => {
                 Command::Cleanup(CleanupCommand::LeaveChannel { user: user.clone() })
             }
-            // Its members may lack the permission to leave.
+            // The members of a managed group may lack the permission to leave, so the removal is
+            // made in the group's name.
             ConversationKind::Group { group, .. } if participation.view.head.is_managed() => {
                 Command::RemoveMember { by: group.into(), member: user.clone() }
             }
@@ -267,9 +275,11 @@ impl CleanupWorker {
         if removals.is_empty() {
             return Ok(());
         }
-        // Check again after a read barrier: on a stale replica, a new device would look ended. Read
-        // the sessions before the list of ended devices, so that a device whose session ends in
-        // between is found in one of them.
+        // Check the sessions again after a read barrier. A stale replica may not know a new device
+        // yet, so that device would look ended.
+        //
+        // Read the sessions before the list of ended devices. If a device's session ends between
+        // the two reads, one of them is then certain to find the device.
         self.read_barrier(user).await?;
         self.retain_sessionless(user, &mut removals)?;
         let account = self.read_user_rows(user, |shard| shard.user(user))?;
@@ -279,8 +289,8 @@ impl CleanupWorker {
             .await
     }
 
-    /// Keeps only the removals of devices without a session. The backend's device never has one, and
-    /// is not removed.
+    /// Keeps only the removals of devices without a session. The backend's device never has a
+    /// session, but its removal is dropped too, so it is never removed.
     fn retain_sessionless(
         &self,
         user: &UserId,

@@ -1,4 +1,5 @@
-//! The steps of a cleanup pass that requests take too: passing a group on, and erasing reactions.
+//! The steps of a cleanup pass that request handlers also use: handing a group over to a new owner,
+//! and erasing reactions.
 
 use chat::{
     AccountState, ChangeKind, ChangeNumber, CleanupCommand, Command, ConversationId,
@@ -11,16 +12,20 @@ use shard::problems;
 use shard::read::query::{LocalShard, Query, QueryError, QueryServer, Shards};
 use shard::routing::proposals::{propose, require_accepted};
 
-/// Changes read at once, and so the most reactions erased at once.
+/// How many changes are read at once. This is therefore also the most reactions that are erased at
+/// once.
 const CHANGES_PER_PAGE: usize = 128;
 
-/// Answers the queries of this module for other nodes.
+/// Registers this module's queries with `server`, so that this node answers them for other nodes.
 pub fn register_queries(server: &QueryServer) {
     server.register::<FindReactions>();
 }
 
-/// Prepares for `leaver` to leave group `id`. If they are its last owner and the successor is
-/// suspended or deleted, which the group's shard cannot know, the next active member becomes an owner.
+/// Prepares for `leaver` to leave group `id`.
+///
+/// If `leaver` is the last owner, the group's shard picks a successor, but it cannot know whether
+/// that user is suspended or deleted. If the successor would be such a user, this function makes
+/// the next active member an owner beforehand.
 ///
 /// # Errors
 /// A routing or storage error.
@@ -51,7 +56,8 @@ pub async fn hand_over(
                     member: user.clone(),
                     role: Role::Owner,
                 };
-                // Refused only if they have left meanwhile.
+                // The outcome can be ignored, because the promotion is refused only if the member
+                // has left meanwhile.
                 propose(
                     shards.router(),
                     id.slot(),
@@ -69,8 +75,10 @@ async fn read_barrier(shards: &Shards, slot: u16) -> Result<(), Problem> {
     shards.router().read_barrier(slot).await.map_err(|error| problems::from_route(&error))
 }
 
-/// Removes the reaction of `user` to `message`, which reads one patch, or their reactions to all
-/// messages of a conversation, which reads its whole change log.
+/// Removes the reaction of `user` to `message`. If `message` is `None`, removes all their reactions
+/// in the conversation.
+///
+/// With a `message`, this reads one patch. Without one, it reads the whole change log.
 ///
 /// # Errors
 /// A routing or storage error.
@@ -113,13 +121,15 @@ pub(super) async fn propose_step(
 ) -> Result<(), Problem> {
     let command = proto::encode_conversation_command(id, &command);
     match propose(shards.router(), id.slot(), command).await?.outcome {
-        // Something else has done the work meanwhile.
+        // The member was removed or the message expired in the meantime, so there is nothing left
+        // to do.
         Outcome::Refused(Refusal::NotAMember | Refusal::MessageExpired) => Ok(()),
         outcome => require_accepted(&outcome),
     }
 }
 
-/// Finds the reactions of `user` to `message`, or else in one page of a conversation's change log.
+/// Finds the reaction of `user` to `message`. If `message` is `None`, finds their reactions in one
+/// page of the conversation's change log.
 #[derive(Serialize, Deserialize)]
 struct FindReactions {
     id: ConversationId,
@@ -131,7 +141,7 @@ struct FindReactions {
 /// The answer to [`FindReactions`].
 #[derive(Serialize, Deserialize)]
 struct FoundReactions {
-    /// The message and the change of each reaction.
+    /// For each reaction, the seq of its message and the number of its change.
     reactions: Vec<(Seq, ChangeNumber)>,
     /// The last change that was read, if any.
     last: Option<ChangeNumber>,

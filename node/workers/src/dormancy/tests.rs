@@ -1,4 +1,4 @@
-//! Tests of what dormant entries save a request, and of how they stay correct.
+//! Tests that dormant entries reduce the rows that a request reads, and that they stay correct.
 
 use chat::{ConversationId, Outcome, Refusal, SummaryUpdate, UserCommand};
 use proto::{keys, row};
@@ -13,7 +13,7 @@ use store::Tables;
 
 use super::*;
 
-/// An agent to whom each customer has written once, a minute ago.
+/// A fixture with a support agent, to whom each customer wrote one message a minute ago.
 struct Support {
     fake: Arc<FakeCluster>,
     agent: UserId,
@@ -71,8 +71,8 @@ fn first_page() -> PageRequest {
     PageRequest { filter: ListFilter::default(), name: None, after: None, limit: 10, recency }
 }
 
-/// Returns the rows that each kind of request reads for an account with `count` dormant entries, one
-/// of which has then been woken.
+/// Returns how many rows each kind of request reads. The account has `count` entries that were made
+/// dormant, and one of them has been woken since.
 async fn rows_read_by_requests(count: u64) -> [usize; 4] {
     let support = Support::dormant(count).await;
     support.write_again();
@@ -145,7 +145,7 @@ async fn wake_that_was_lost_with_a_log_is_sent_again() {
         let (fake, id) = (&support.fake, support.first_conversation());
         let tables: Arc<dyn Tables> = fake.tables.clone();
         assert!(offline::list_repairs(&tables, []).expect("memory").is_empty());
-        // The entry goes back to before its wake.
+        // Roll the entry back to its state before the wake.
         let dormant = support.first_entry();
         support.write_again();
         let mut batch = store::tables::Batch::new();

@@ -1,31 +1,33 @@
-//! Decides how much a webhook sends after a request has failed.
+//! Decides how much to send to a webhook after a request to it has failed.
 //!
 //! Few endpoints say that a request was too large. Others time out, close the connection, or answer
-//! 400, 403 or 500, as they also do in an outage. A smaller batch loses nothing, so it is tried soon.
-//! Omitting an event's content does, so without a 413 it takes repeated failures.
+//! 400, 403 or 500, which they also do during an outage. The sender therefore has to guess the
+//! cause. Sending a smaller batch loses nothing, so it is tried soon. Omitting an event's content
+//! does lose data, so it happens only after a 413 or after repeated failures.
 
 use transport::outgoing::{Error, Response};
 
 /// Most bytes of events in a batch. A longer event is a batch of its own.
 const BATCH_BYTES_MAX: usize = 256 << 10;
-/// Accepted requests in a row after which the limit starts to double again.
+/// After this many accepted requests in a row, the size limit starts to double again.
 const SUCCESSES_TO_GROW: u32 = 8;
-/// Failures in a row after which size is taken to be their cause.
+/// After this many failures in a row, the batch size is assumed to be their cause.
 const FAILURES_TO_SHRINK: u32 = 3;
-/// No common server or firewall has a limit below this size.
+/// An event of up to this size counts as small. No common server or firewall limits requests to
+/// less than this.
 const SMALL_EVENT_BYTES: usize = 8000;
-/// Failures of a small event after which its content is taken to be their cause, such as a NUL
-/// character that the endpoint's database refuses. They take about a minute.
+/// After a small event has failed this many times, its content is assumed to be the cause, such as
+/// a NUL character that the endpoint's database refuses. These attempts take about a minute.
 const SMALL_EVENT_FAILURES: u32 = 8;
 
-/// What a failed request says about its size.
+/// What the failure of a request indicates about whether its body was too large.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FailureKind {
     /// Status 413.
     TooLarge,
-    /// A timeout, also at a proxy, or a closed connection.
+    /// The request timed out, here or at a proxy, or the connection was closed.
     NoResponse,
-    /// Another status that the body may have caused.
+    /// The response had some other error status that the request's body may have caused.
     Refused,
     /// The body was not the cause.
     Unrelated,
@@ -49,18 +51,22 @@ pub(super) enum Retry {
     Unchanged,
     /// The part of the batch that fits the new limit.
     Smaller,
-    /// The batch's only event without its content, and if that fails too, the whole event again.
+    /// Send the batch's only event without its content. If that fails too, go back to sending the
+    /// whole event.
     WithoutContent,
 }
 
-/// The size limit of one webhook's batches. It counts bytes, because a limit on events would let a
-/// few large ones shrink every later batch.
+/// The size limit of one webhook's batches.
+///
+/// It counts bytes, not events. With a limit on the number of events, a few large events would make
+/// every later batch small, even batches of small events.
 pub(super) struct BatchSizer {
     bytes_max: usize,
     successes: u32,
-    /// Failures that the body may have caused since the last success, of batches of several events.
+    /// How many batches of several events have failed since the last success, in a way that the
+    /// body may have caused.
     batch_failures: u32,
-    /// The same for batches of one event.
+    /// Like `batch_failures`, for batches that have only one event.
     event_failures: u32,
 }
 
@@ -82,7 +88,8 @@ impl BatchSizer {
         }
     }
 
-    /// Records that a batch of `count` events and `bytes` has failed.
+    /// Records the failure of a batch with `count` events and a size of `bytes`, and returns what
+    /// to send next.
     pub(super) fn record_failure(
         &mut self,
         kind: FailureKind,

@@ -22,8 +22,9 @@ pub struct FeedCursor {
     /// Identifies the cluster and its history epoch. A restore or recovery starts a new epoch,
     /// in which the same event numbers can mean other events.
     history: [u8; 8],
-    /// The number of the last event read. A shard that is missing, such as one that was split off
-    /// since, is at 0.
+    /// For each shard, the number of the last event read. A shard that is missing from the map is
+    /// at position 0. That applies, for example, to a shard that was split off after the cursor was
+    /// issued.
     positions: BTreeMap<GroupId, u64>,
 }
 
@@ -77,8 +78,8 @@ impl FeedCursor {
         }
     }
 
-    /// Checks the positions against up-to-date `feeds`. `is_complete` says that no shard is missing
-    /// from them.
+    /// Checks the cursor's positions against `feeds`, which must be up to date. `is_complete` says
+    /// whether `feeds` includes every shard.
     pub(super) fn check_positions(
         &self,
         feeds: &[ShardFeed],
@@ -124,7 +125,7 @@ fn invalid() -> Problem {
     Problem::new(ProblemCode::InvalidRequest, detail).with_field("cursor")
 }
 
-/// The problem for a cursor that is followed by events which were trimmed.
+/// Returns the error for a cursor whose next events have already been trimmed.
 pub(super) fn trimmed() -> Problem {
     expired("events after it were older than the event_retention setting")
 }

@@ -20,7 +20,7 @@ use super::{PageQuery, covers_all_slots, cursor, unavailable};
 const LOCAL_ROWS_MAX: usize = 32;
 /// Rows per scan of a remote shard's feed, where each scan costs a round trip.
 const REMOTE_ROWS_MAX: usize = 512;
-/// Most events per scan, which bounds a response.
+/// The most events per scan. This limits the size of a response.
 const SCAN_EVENTS_MAX: u64 = 4096;
 
 /// Reads the events numbered `after + 1 ..= end` of the shard `group`, or as many as fit in one
@@ -44,7 +44,8 @@ impl Query for ReadEvents {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
-        // The slot was split off since the bounds were read.
+        // If the slot now belongs to another group, it was split off after the feed's bounds were
+        // read, and this query has reached the wrong shard.
         if shard.group() != self.group {
             return Err(unavailable().into());
         }
@@ -81,7 +82,8 @@ impl ShardStream<'_> {
         self.is_unblocked && self.buffer.is_empty() && self.position < self.end
     }
 
-    /// Reads ahead, but no further than a page with room for `limit` more events can use.
+    /// Reads events into the buffer. The page has space for `limit` more events, so no more than
+    /// that are read.
     async fn fill(&mut self, shards: &Shards, limit: usize) -> Result<(), Problem> {
         let slot = self.feed.slots.start;
         let group = self.feed.group;
@@ -112,7 +114,8 @@ pub(super) async fn next_events(
         let is_unblocked = position > 0 || feed.bounds.parent.is_none();
         streams.push(ShardStream { feed, position, end, is_unblocked, buffer: VecDeque::new() });
     }
-    // An event from before a split may refer to rows of a shard that is missing from `feeds`.
+    // An event from before a split may refer to rows that are now in another shard. If that shard
+    // is missing from `feeds`, the event cannot be rendered now.
     let is_complete = covers_all_slots(feeds);
     let is_readable = |next: &NumberedEvent| {
         is_complete || {
@@ -123,7 +126,8 @@ pub(super) async fn next_events(
     let mut events = Vec::new();
     while events.len() < query.limit {
         for index in 0..streams.len() {
-            // A parent has a lower id than its children, so it comes first.
+            // A parent has a lower group id than its children, so the stream of this shard's parent
+            // is among the earlier ones.
             let (earlier, rest) = streams.split_at_mut(index);
             rest[0].is_unblocked =
                 rest[0].is_unblocked || has_passed_split(earlier, rest[0].feed, query);
@@ -154,8 +158,8 @@ fn has_passed_split(streams: &[ShardStream<'_>], child: &ShardFeed, query: &Page
     }
     match streams.iter().find(|stream| stream.feed.group == parent) {
         Some(stream) => stream.is_unblocked && stream.position >= split_after,
-        // The parent is missing from `feeds`, so use the cursor. A position above 0 also shows that
-        // the parent no longer waited for its own parent.
+        // The parent is missing from `feeds`, so use its position in the cursor. A position above 0
+        // also proves that the parent itself was no longer waiting for its own parent.
         None => query.after.position(parent) >= split_after.max(1),
     }
 }

@@ -1,8 +1,9 @@
-//! Reads what events refer to, and writes them as JSON.
+//! Renders feed events: reads the data that each event refers to (its *subject*), and writes the
+//! event as JSON.
 //!
-//! An event is rendered by the shard that has its subject now, which after a split may not be the one
-//! that recorded it. Each query renders a batch. It reads a conversation's head once, its receipts
-//! once per sender, and its new messages in ranges.
+//! An event is rendered by the shard that has its subject now, which after a split may not be the
+//! one that recorded it. Each query renders a batch. It reads a conversation's head once, its
+//! receipts once per sender, and its new messages in ranges.
 
 use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::fmt::Write as _;
@@ -30,16 +31,18 @@ use super::{FeedPage, PageQuery, unavailable};
 
 /// Messages per range read.
 const READ_AHEAD_MAX: u64 = 64;
-/// Messages are read one by one while this many bytes of them have been read ahead.
+/// The limit on the bytes of messages that have been read ahead. As long as that many are buffered,
+/// further messages are read one by one.
 const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
-/// A batch or page ends once the receipts that it has read cover this many members, which bounds its
-/// memory and work.
+/// A batch or page ends once the receipts that were read for it cover this many members. This
+/// limits its memory and work.
 const LOADED_MEMBERS_MAX: usize = 100_000;
 /// Most events in one query.
 const BATCH_EVENTS_MAX: usize = 1024;
-/// A batch ends with the event that makes it this long.
+/// A batch takes no more events once it has reached this size.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// The fields of `data` that are not content. Each is short.
+/// The fields of an event's `data` that are metadata and not content. All of them have short
+/// values.
 const METADATA_FIELDS: [&str; 22] = [
     "canonicalId",
     "conversationId",
@@ -65,8 +68,8 @@ const METADATA_FIELDS: [&str; 22] = [
     "userId",
 ];
 
-/// Renders as many of `events` as fit a page, but at least one. `feeds` are the shards that have
-/// their subjects.
+/// Renders as many of `events` as fit in a page, but at least one. `feeds` must include the shards
+/// that hold the events' subjects.
 pub(super) async fn page(
     shards: &Shards,
     feeds: &[ShardFeed],
@@ -140,7 +143,8 @@ struct RenderQueues<'a> {
     loaded_members: usize,
 }
 
-/// One shard's events in the order of the page: `rendered`, then `unrendered`.
+/// One shard's events, in the order of the page. Those in `rendered` come before those in
+/// `unrendered`.
 #[derive(Default)]
 struct RenderQueue<'a> {
     rendered: VecDeque<String>,
@@ -154,8 +158,10 @@ impl<'a> RenderQueues<'a> {
         self.by_shard.entry(shard).or_default()
     }
 
-    /// Renders a batch for each shard that has no rendered event. The shards share the `bytes_left`
-    /// of the page, so that little is rendered in vain.
+    /// Renders a batch for each shard that has no rendered event waiting.
+    ///
+    /// The `bytes_left` of the page are divided among the shards, so that few events are rendered
+    /// that then do not fit in the page.
     async fn render(&mut self, shards: &Shards, bytes_left: usize) -> Result<(), Problem> {
         self.by_shard.retain(|_, queue| queue.rendered.len() + queue.unrendered.len() > 0);
         let bytes_max = bytes_left / self.by_shard.len().max(1);
@@ -172,7 +178,7 @@ impl<'a> RenderQueues<'a> {
 }
 
 impl RenderQueue<'_> {
-    /// Renders the next batch, and returns how many members that has loaded.
+    /// Renders the next batch, and returns the number of members whose receipts were loaded for it.
     async fn render(&mut self, shards: &Shards, bytes_max: usize) -> Result<usize, Problem> {
         let events = self.unrendered.iter().take(BATCH_EVENTS_MAX).copied().cloned().collect();
         let RenderedEvents { data, loaded_members } =
@@ -183,8 +189,8 @@ impl RenderQueue<'_> {
     }
 }
 
-/// Renders the first of `events`, and those that follow it while they are in the same shard and the
-/// batch has room.
+/// A query that renders a prefix of `events`: the first event, and the following ones as long as
+/// they are in the same shard and fit in the batch.
 #[derive(Serialize, Deserialize)]
 pub(super) struct RenderEvents {
     events: Vec<FeedEvent>,
@@ -228,7 +234,7 @@ impl Query for RenderEvents {
     }
 }
 
-/// What the events of a conversation need of its state.
+/// The parts of a conversation's state that are needed to render its events.
 struct LoadedConversation {
     kind: ConversationKind,
     is_channel: bool,
@@ -369,7 +375,8 @@ impl<'a> Renderer<'a> {
         Ok(statuses.status_of(message))
     }
 
-    /// Reads a message with its patch and, for a new one, those that follow it in the batch.
+    /// Reads a message with its patch. If the event is that of a new message, also reads ahead: it
+    /// fetches the conversation's later new messages that the batch will need.
     fn read_message(
         &mut self,
         id: CanonicalId,

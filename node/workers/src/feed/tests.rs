@@ -30,7 +30,8 @@ use tokio::sync::watch;
 
 use super::{EventFeed, FeedCursor, FeedTrimmer, PageQuery};
 
-/// The shards of a cluster whose config never hears of splits. The reader's node holds only `GROUP`.
+/// The shards of a cluster whose config is never updated after a split. The reader's node holds
+/// only `GROUP`.
 struct TestFeed {
     tables: Arc<dyn Tables>,
     owners: SlotOwners,
@@ -130,7 +131,8 @@ struct PageLimits {
     wait_ms: u64,
 }
 
-/// Reads one page, waiting up to `wait_ms`, and advances `cursor` through its text form.
+/// Reads one page, waiting up to `wait_ms`, and advances `cursor`. The new cursor is converted to
+/// text and parsed back.
 async fn page(
     feed: &EventFeed,
     cursor: &mut FeedCursor,
@@ -217,7 +219,8 @@ async fn commands_cause_their_events_once_and_data_reads_as_it_does_now() {
     assert_eq!(short, events[..1], "a page is bounded in bytes, but not empty");
 }
 
-/// Splits the slot of alice's and bob's conversation off twice, while the clock goes backwards.
+/// Sends messages from alice to bob, while the slot of their conversation is split off into a new
+/// shard twice. Each shard's clock is behind that of the one before.
 fn send_across_splits(node: &TestFeed) {
     let slot = direct("alice", "bob").slot();
     let split = |to, slots| Command::Split { to: GroupId(to), slots };
@@ -311,7 +314,7 @@ async fn events_whose_subjects_are_in_an_unreachable_shard_are_not_skipped() {
 async fn old_events_are_trimmed_and_only_cursors_before_them_expire() {
     let (node, feed) = TestFeed::start();
     let mut start = feed.end().await.expect("available");
-    // More rows than one command trims.
+    // Write more feed rows than a single command trims.
     (0..300).for_each(|n| node.run_in(GROUP, 1000, &[send(&format!("m{n}"))]));
     let idle = feed.end().await.expect("available");
     node.run_in(GROUP, 95_000, &[send("recent")]);

@@ -37,8 +37,11 @@ impl FeedTrimmer {
         }
     }
 
-    /// Trims the shards in turn until none has an event that was too old when the pass began. One
-    /// bounded command is in flight at a time, so a message queues behind at most one.
+    /// Trims the shards in turn, until none has an event that was already too old when the pass
+    /// began.
+    ///
+    /// Only one trim command is in flight at a time, and its work is limited. A message therefore
+    /// never waits behind more than one such command.
     async fn trim(&self) -> Result<(), Problem> {
         let retention = self.feed.meta.config().settings.event_retention;
         let before = Timestamp(self.clock.now().0.saturating_sub(retention.as_secs() * 1000));

@@ -1,7 +1,8 @@
 //! Lets a reader that has reached the end of the feed wait for the next event of any shard.
 //!
-//! A local shard is checked whenever this node has applied entries. For a remote shard, a request
-//! waits in the same way at one of its replicas.
+//! A local shard is checked for new events whenever this node has applied log entries. For a remote
+//! shard, the node sends a long-polling request to one of its replicas, which checks in the same
+//! way.
 
 use std::future::pending;
 use std::time::Duration;
@@ -15,9 +16,11 @@ use tokio::time::{sleep, timeout};
 
 use super::EventFeed;
 
-/// Shortest time between two checks of a waiting reader. Most log entries have no events.
+/// The shortest time between two checks for a waiting reader. Checking after every log entry would
+/// be wasteful, because most entries have no events.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// How long a request waits at a replica. It must end before the sender gives that replica up.
+/// How long a request waits at a replica. The wait must end before the sending node gives up on
+/// that replica.
 const REMOTE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Waits up to [`REMOTE_WAIT_MAX`] for a shard to have new events or to be split, and answers
@@ -94,14 +97,16 @@ async fn wait_until(mut applied: watch::Receiver<()>, condition: impl Fn() -> bo
             return;
         }
         if applied.changed().await.is_err() {
-            // The node is stopping, which ends the reader's wait.
+            // The node is stopping. Wait forever here, because the shutdown itself ends the
+            // reader's wait.
             pending::<()>().await;
         }
         sleep(CHECK_INTERVAL_MIN).await;
     }
 }
 
-/// An error counts as a change, so that the next read of the feed reports it.
+/// Returns whether the feed of `shard` differs from `known`. An error counts as a change, so that
+/// the next read of the feed reports it.
 fn has_changed(shard: &LocalShard, known: &ShardFeed) -> bool {
     let feed = shard.feed(shard.group(), known.slots.start);
     !feed.is_ok_and(|feed| feed.slots == known.slots && feed.bounds.last <= known.bounds.last)

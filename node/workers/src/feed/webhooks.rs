@@ -1,10 +1,10 @@
-//! Delivers the event feed to webhooks: in order, at least once, and signed as
-//! [Standard Webhooks](https://www.standardwebhooks.com) prescribes.
+//! Delivers the event feed to webhooks: in order, at least once, and signed as [Standard
+//! Webhooks](https://www.standardwebhooks.com) prescribes.
 //!
-//! The leader of [`WEBHOOK_SLOT`] runs one task for each webhook. A task holds nothing but a cursor.
-//! It reads a batch again for every attempt, so its memory is flat while the endpoint is down, and
-//! a message that is deleted meanwhile is sent without its content. The cursor is replicated after
-//! the endpoint has accepted a batch; the next leader resumes from there.
+//! The leader of [`WEBHOOK_SLOT`] runs one task for each webhook. A task keeps only a cursor, and
+//! reads the batch again for every attempt. Its memory therefore does not grow while the endpoint
+//! is down, and a message that is deleted meanwhile is sent without its content. The cursor is
+//! replicated after the endpoint has accepted a batch, and the next leader resumes from there.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -26,12 +26,12 @@ use super::{EventFeed, FeedCursor, FeedPage, PageQuery, render};
 
 /// How often to look for new webhooks and for a change of leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Shortest time between two saves of a webhook's progress to the Raft log, unless a request
-/// failed. A new leader sends the events of about this much time again.
+/// The shortest time between two saves of a webhook's progress to the Raft log, unless a request
+/// failed. After a leader change, about this much time's worth of events is sent again.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Most events in one request.
 const BATCH_EVENTS_MAX: usize = 1000;
-/// The delay after the first failure, and the longest one.
+/// The range of retry delays: from the delay after the first failure up to the longest delay.
 const RETRY_DELAY_MS: RangeInclusive<u64> = 500..=30_000;
 /// Longest stored reason for a failure.
 const REASON_CHARS_MAX: usize = 200;
@@ -119,7 +119,8 @@ struct Delivery<'a> {
     id: u64,
     webhook: Webhook,
     cursor: FeedCursor,
-    /// The progress that was last replicated, and when that was last tried.
+    /// The progress that was last replicated, and the time of the last attempt to replicate
+    /// progress.
     saved: (WebhookProgress, Instant),
     /// The end of the batch that failed, so that a retry has the same events and id.
     failed_batch_end: Option<FeedCursor>,
@@ -134,7 +135,8 @@ impl Delivery<'_> {
         self.sender.assigned_webhooks().contains_key(&self.id)
     }
 
-    /// Makes one attempt at the next batch, if one turns up within [`SAVE_INTERVAL`].
+    /// Makes one attempt to deliver the next batch. If there are no new events, waits up to
+    /// [`SAVE_INTERVAL`] for some.
     async fn step(&mut self) -> Result<(), Problem> {
         let query = PageQuery {
             after: &self.cursor,
@@ -175,7 +177,8 @@ impl Delivery<'_> {
         self.failed_batch_end = None;
     }
 
-    /// Tries to deliver a batch. Returns how long to wait before the next attempt, if at all.
+    /// Tries to deliver a batch. Returns how long to wait before the next attempt, or `None` if
+    /// there is no need to wait.
     async fn attempt(&mut self, page: FeedPage) -> Option<Duration> {
         let (kind, retry_after) = self.post(&page, "").await.err()?;
         self.failed_batch_end = Some(page.cursor.clone());
@@ -186,7 +189,9 @@ impl Delivery<'_> {
                 return None;
             }
             Retry::Smaller => self.failures = 1,
-            // Send at once: after a delay, an endpoint that has merely recovered would lose the content.
+            // Send the event without its content immediately, with no backoff. The endpoint may
+            // merely be down. After a delay it might have recovered, and would then get the event
+            // without its content although it could accept the whole event.
             Retry::WithoutContent => {
                 if let Some(events) = render::without_content(&page.events)
                     && self.is_still_assigned()
@@ -237,7 +242,8 @@ impl Delivery<'_> {
         Err((FailureKind::of(&result), retry_after))
     }
 
-    /// Replicates the progress if it has changed and, unless `at_once`, was not saved recently.
+    /// Replicates the progress if it has changed. Unless `at_once` is set, it does nothing if the
+    /// progress was saved recently.
     async fn save(&mut self, at_once: bool) {
         let (saved, tried_at) = &mut self.saved;
         if *saved == self.webhook.progress || !at_once && tried_at.elapsed() < SAVE_INTERVAL {

@@ -1,9 +1,11 @@
-//! Gives a device's push address to its latest registration among all users (decision 0089).
+//! Ensures that a device's push address belongs only to its latest registration, across all users
+//! (decision 0089).
 //!
 //! Registrations are stored with their users, so the shard of the address's hash stores a *claim*
-//! that names the current one. Whoever takes the claim from another user first removes that user's
-//! registrations of the address, with their notifications and dead letters. Sending therefore never
-//! reads a claim. Among concurrent requests of one user, the user's shard decides which one stays.
+//! that identifies the current registration. A request that takes the claim from another user first
+//! removes that user's registrations of the address, with their notifications and dead letters.
+//! Sending therefore never has to read a claim. If one user makes concurrent requests, the user's
+//! shard decides which registration stays.
 //!
 //! A slow sweep claims the addresses of registrations from before feature level 2, and releases the
 //! claims of registrations that have ended.
@@ -29,7 +31,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 use transport::outgoing::normalize_url;
 
-/// Attempts to take a claim that other registrations change concurrently.
+/// The most attempts to take a claim while other registration requests keep changing it.
 const CLAIM_ATTEMPTS_MAX: usize = 8;
 /// Time between two sweeps of a shard by one node.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(6 * 3600);
@@ -37,18 +39,22 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 const TICK_INTERVAL: Duration = Duration::from_secs(5);
 /// Slots that are searched for rows without yielding.
 const SLOTS_PER_STEP: u16 = 64;
-/// The claim of a younger registration is never released, since that may still be in flight.
+/// A claim that is younger than this is never released, because its registration may still be in
+/// flight.
 const CLAIM_AGE_MIN_MS: u64 = 3_600_000;
 
-/// Returns the address that all spellings of `target` share, or `None` for a webhook, whose URL may
-/// serve many users. The result is stored, so it must never change.
+/// Returns the normalised address of `target`, which is the same however the target is spelled.
+/// Returns `None` for a webhook, whose URL may serve many users.
+///
+/// The result is stored, so the way it is computed must never change.
 fn device_address(target: &PushTarget) -> Option<PushAddress> {
     let normalized: Vec<u8> = match target {
         PushTarget::Webhook { .. } => return None,
         PushTarget::WebPush { endpoint, .. } => {
             percent_decode_str(&normalize_url(endpoint).ok()?).collect()
         }
-        // An APNs token is hexadecimal, while an FCM token is case-sensitive.
+        // An APNs token is hexadecimal, so its letter case is normalised. An FCM token is
+        // case-sensitive, and is left as it is.
         PushTarget::Apns { token } => token.to_ascii_lowercase().into(),
         PushTarget::Fcm { token } => token.clone().into(),
     };
@@ -75,13 +81,15 @@ struct SweepPosition {
 }
 
 impl PushAddresses {
-    /// Creates the registration `push`, unless it exists. From feature level 2 on, this ends any other
-    /// registration of the same device address.
+    /// Creates the registration `push`, unless it exists. From feature level 2 on, this ends any
+    /// other registration of the same device address.
     ///
     /// # Errors
-    /// The refusal of the user's shard, or a routing error if that shard, the address's or the former
-    /// user's is unavailable. The former registration may have ended even then, since the request
-    /// shows that the device has another user.
+    /// The refusal of the user's shard. A routing error if the shard of the user, of the address or
+    /// of the address's former user is unavailable.
+    ///
+    /// The former user's registration may have been removed even if this fails. That is acceptable,
+    /// because the request shows that the device now has another user.
     pub async fn register(
         &self,
         user: &UserId,
@@ -94,10 +102,13 @@ impl PushAddresses {
         command.check_size()?;
         let mut claim = PushClaim { user: user.clone(), push, at: self.clock.now() };
         if let Some(address) = address {
-            // The order of the requests decides, even if a clock is wrong.
+            // Give the new claim a later time than the former one, so that the later request wins
+            // even if a clock is wrong.
             if let Some(former) = self.current_claim(address).await? {
                 claim.at = claim.at.max(Timestamp(former.at.0.saturating_add(1)));
-                // The user's shard replaces only a registration with the same spelling.
+                // The same user may have registered this address before with a different spelling.
+                // The user's shard only replaces a registration whose address is spelled the same,
+                // so remove the former registration here.
                 if former.user == *user && former.push != push {
                     self.remove_registration(user, former.push).await?;
                 }
@@ -106,7 +117,9 @@ impl PushAddresses {
         }
         require_accepted(&propose_to_user(self.shards.router(), user, &command).await?.outcome)?;
         let Some(address) = address else { return Ok(()) };
-        // A concurrent request may have taken the claim while there was nothing to remove yet.
+        // Check the claim again. A concurrent request may have taken it before this registration
+        // was committed. That request then found no registration to remove, so this one may have to
+        // remove its own.
         let checked = self.keep_latest(address, &claim).await;
         checked.map_err(|_| Problem::from_code(ProblemCode::UnknownOutcome))
     }
@@ -115,8 +128,8 @@ impl PushAddresses {
         self.cluster.level() >= FeatureLevel::SECOND
     }
 
-    /// Of `candidate` and the holder of `address`, leaves the claim with the later one. The earlier
-    /// one's registration ends if it is another user's.
+    /// Compares `candidate` with the current claim on `address`, and keeps whichever is later. If
+    /// the two belong to different users, the registration of the earlier claim is removed.
     async fn keep_latest(
         &self,
         address: PushAddress,
@@ -136,7 +149,8 @@ impl PushAddresses {
                 self.evict(address, rival).await?;
             }
             if self.replace_claim(address, holder, Some(candidate.clone())).await? {
-                // The rival's request may have finished since the first eviction.
+                // Evict again, because the other user's request may have created its registration
+                // since the first eviction.
                 if let Some(rival) = &rival {
                     self.evict(address, rival).await?;
                 }
@@ -147,7 +161,8 @@ impl PushAddresses {
         Err(Problem::new(ProblemCode::Unavailable, detail))
     }
 
-    /// Removes the registrations of `address` by the user of `former`, unless they claimed it again.
+    /// Removes the registrations of `address` that belong to the user of the claim `former`, unless
+    /// that user has claimed the address again since.
     async fn evict(&self, address: PushAddress, former: &PushClaim) -> Result<(), Problem> {
         self.read_barrier(former.user.slot()).await?;
         let user = &former.user;
@@ -162,7 +177,9 @@ impl PushAddresses {
                 continue;
             }
             self.remove_registration(user, push).await?;
-            // Their request may have found the registration in place between the check and the removal.
+            // The user may have claimed the address again between the check above and the removal.
+            // Their request then found the registration still in place, and so did not add it.
+            // Since it has now been removed, add it back.
             if newer_claim().await?.is_some_and(|claim| claim.push == push) {
                 let add = UserCommand::Push { push, command: PushCommand::Add { device, target } };
                 propose_to_user(self.shards.router(), user, &add).await?;
@@ -207,7 +224,8 @@ impl PushAddresses {
 
     async fn remove_registration(&self, user: &UserId, push: PushId) -> Result<(), Problem> {
         let command = UserCommand::Push { push, command: PushCommand::Remove };
-        // Refused only if the registration has ended already.
+        // The outcome can be ignored, because the command is refused only if the registration has
+        // already ended.
         propose_to_user(self.shards.router(), user, &command).await.map(drop)
     }
 

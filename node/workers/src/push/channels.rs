@@ -1,17 +1,18 @@
 //! Decides when the pusher checks whether a channel's member needs a notification of its posts.
 //!
-//! A post names no recipients, so it requests a *walk*: a task that reads the channel's members page
-//! by page and passes those who are *behind* (have not read the last post) to the pusher, no faster
-//! than the pusher takes them. A channel has at most one running and one waiting walk, however many
-//! posts arrive.
+//! A post does not list its recipients. So a post requests a *walk*: a task that reads the
+//! channel's members page by page. The walk passes the members who are *behind* (have not read the
+//! last post) to the pusher, no faster than the pusher takes them. A channel has at most one
+//! running and one waiting walk, however many posts arrive.
 //!
-//! A *check* concerns one member, and has priority over the walks. A mention requests one. So does
-//! a user's regular push job that finds an unread post, which happens after a slot scan, a failure
-//! or a change of the user's conversation list.
+//! A *check* concerns one member, and has priority over the walks. A mention requests a check. A
+//! user's regular push job also requests one if it finds an unread post. That happens when the job
+//! runs after a slot scan, a failure or a change of the user's conversation list.
 //!
 //! Nothing here is stored. A node's walk also covers users whose shard another node leads, so that
-//! it knows which slots to scan if it becomes their leader. A repeated walk is harmless, because
-//! each push registration stores how far it has been notified of a conversation (its *push mark*).
+//! this node knows which slots to scan if it becomes their leader. A repeated walk is harmless,
+//! because each push registration stores how far it has been notified of a conversation (its *push
+//! mark*).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -40,7 +41,7 @@ pub(super) struct MemberCheck {
     pub(super) channel: ConversationId,
 }
 
-/// The channels with new posts, and the members whom these mention.
+/// The channels with new posts, and the members who are mentioned in those posts.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct NewPosts {
     pub(super) channels: BTreeSet<ConversationId>,
@@ -60,7 +61,7 @@ impl NewPosts {
     }
 }
 
-/// A FIFO queue without duplicates, in which each key waits for the same time.
+/// A FIFO queue without duplicates. Every key becomes due after the same delay.
 pub(super) struct DelayQueue<K> {
     delay: Duration,
     order: VecDeque<(Instant, K)>,
@@ -87,8 +88,10 @@ impl<K: Ord + Clone> DelayQueue<K> {
         fits
     }
 
-    /// Removes the first key if it was due before `now`. A key that is pushed again is therefore not
-    /// returned for the same `now`, even without a delay.
+    /// Removes the first key if it was due strictly before `now`.
+    ///
+    /// If the caller pushes the key again, a call with the same `now` therefore does not return it
+    /// a second time, even if the queue's delay is zero.
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<K> {
         self.order.front().filter(|(at, _)| *at < now)?;
         let (_, key) = self.order.pop_front()?;
@@ -199,8 +202,8 @@ async fn walk(
     }
 }
 
-/// Finds those in one page of a channel's members who joined before its last post and have not read
-/// that post.
+/// A query that reads one page of a channel's members, and returns those who joined before the last
+/// post and have not read it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct FindMembersBehind {
     channel: ConversationId,

@@ -1,5 +1,5 @@
-//! What a push says: always the unread count, and with the cluster setting `push_content` also who
-//! wrote, a preview and the badge count.
+//! The content of a push notification. It always has the unread count. With the cluster setting
+//! `push_content`, it also has the sender, a preview and the badge count.
 
 use chat::{ConversationId, PushAlert, PushDisplay, Seq};
 use serde::Serialize;
@@ -9,13 +9,14 @@ use shard::read::query::Shards;
 use super::pending::NotificationState;
 use super::preview::{MessageKind, MessagePreview};
 
-/// What a push without a sound tells a phone to do.
+/// What a silent push, which corrects an earlier notification, tells a phone to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Correction {
     /// Remove the conversation's notification.
     Withdraw,
-    /// Show another message in it, or another version of the message.
+    /// Make the conversation's notification show another message, or another version of the same
+    /// message.
     Replace,
     /// Only set the badge.
     Badge,
@@ -31,11 +32,12 @@ pub(super) struct PushContent {
     pub(super) seq: Seq,
     /// The user's unread messages in the conversation.
     pub(super) unread: u64,
-    /// What a phone shows of the conversation afterwards.
+    /// What the phone shows for the conversation after this push.
     pub(super) alert: Option<PushAlert>,
     /// The message of `alert`, if `push_content` is on.
     pub(super) message: Option<MessagePreview>,
-    /// The user's unread messages in all conversations, as far as their notification levels count them.
+    /// The user's unread messages in all conversations. Each conversation's notification level
+    /// determines which of its messages count.
     pub(super) badge: Option<u64>,
 }
 
@@ -95,8 +97,8 @@ impl PushContent {
         aps
     }
 
-    /// `mutable-content` lets the app fetch or decrypt the message before the alert is shown, and the
-    /// app localizes `NEW_MESSAGE`.
+    /// Returns the `aps` dictionary of a visible notification. `mutable-content` lets the app fetch
+    /// or decrypt the message before the alert is shown. The app localizes the key `NEW_MESSAGE`.
     fn aps_with_alert(&self, key: &str, value: &str) -> Value {
         let mut alert = json!({ "loc-key": "NEW_MESSAGE" });
         if let Some(message) = &self.message {
@@ -105,7 +107,7 @@ impl PushContent {
             }
             alert["title"] = json!(message.sender_name);
             if let Some(group_name) = &message.group_name {
-                // The chat shows a notice without its sender.
+                // The chat shows a system message without its sender, so the notification does too.
                 let is_notice = message.message_kind == MessageKind::System;
                 alert[if is_notice { "title" } else { "subtitle" }] = json!(group_name);
             }

@@ -14,10 +14,12 @@ use shard::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 
 /// Maximum number of dead letters in one response. The dead-letter metric has the total.
 pub const LISTED_MAX: usize = 1000;
-/// A query ends with the slot in which it has read this many slots and users.
+/// Once a query has read this many slots and users in total, it stops at the end of the current
+/// slot.
 const QUERY_READS_MAX: usize = 1024;
 
-/// The id of a dead letter in the cluster API. As a query, it finds the letter's recipient.
+/// The id of a dead letter in the cluster API. The type is also a query, which finds the letter's
+/// recipient.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetterId {
     /// The recipient's slot, which narrows the lookup.
@@ -63,7 +65,8 @@ pub async fn list_dead_letters(
     Ok(letters)
 }
 
-/// Returns the dead letters in the first of `slots`, and the slot with which to go on.
+/// A query that returns the dead letters in the first few of `slots`, and the slot at which the
+/// next query must continue.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ListDeadLetters {
     slots: Range<u16>,

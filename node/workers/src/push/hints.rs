@@ -1,5 +1,5 @@
-//! What this node's replicas tell the pusher: which conversations have new messages, and which users' push
-//! state changed.
+//! Collects hints for the pusher from this node's replicas: which conversations have new messages,
+//! and which users' push state changed.
 //!
 //! The listener runs on the Raft threads. It does no work per member and wakes no task: the pusher
 //! collects the hints periodically and finds the recipients itself. A hint only causes a check, so
@@ -19,8 +19,8 @@ use shard::work_queue::DirtySet;
 use super::channels::NewPosts;
 use super::watches::Watches;
 
-/// Maximum number of conversations with new messages, and of mentions in channels, between two
-/// collections.
+/// The most conversations with new messages that are recorded until the pusher next collects the
+/// hints. The same limit applies to mentions in channels.
 const ENTRIES_MAX: usize = 1 << 16;
 
 /// The users to whom the new messages of one conversation were sent.
@@ -40,9 +40,11 @@ impl Recipients {
 #[derive(Default)]
 pub(super) struct NewMessages {
     pub(super) conversations: BTreeMap<ConversationId, Recipients>,
-    /// Channels are not in `conversations`, because their audience lacks the ordinary members.
+    /// The new posts in channels. Channels are not in `conversations`, because the audience of
+    /// their events does not include the ordinary members.
     pub(super) posts: NewPosts,
-    /// How many messages did not fit. Any user may be among their recipients.
+    /// How many messages were not recorded because the limit was reached. Any user may be among
+    /// their recipients.
     pub(super) overflows: u64,
 }
 
@@ -76,8 +78,10 @@ pub struct PushHints {
 }
 
 impl PushHints {
-    /// Starts recording new messages. The pusher calls it before it first checks a user with a
-    /// registration, so that the check finds every message that was not recorded.
+    /// Starts recording new messages.
+    ///
+    /// The pusher calls this before it first checks a user who has a registration. No message is
+    /// missed: that check finds those that arrived before recording began.
     pub(super) fn record_messages(&self) {
         self.wants_messages.store(true, Ordering::SeqCst);
     }
@@ -91,7 +95,7 @@ impl ShardListener for PushHints {
     fn on_events(&self, events: &[ShardEvent]) {
         self.watches.lock().record(events);
         let wants_messages = self.wants_messages.load(Ordering::SeqCst);
-        // Locked at most once per batch.
+        // Take the lock lazily, and at most once per batch.
         let mut messages = None;
         for event in events {
             match event {
@@ -105,7 +109,8 @@ impl ShardListener for PushHints {
     }
 
     fn on_state_replaced(&self, _slots: Range<u16>) {
-        // The members of the replaced conversations may be in any slot.
+        // A snapshot has replaced conversations without publishing their events. Their members may
+        // be in any slot, so all slots must be scanned.
         self.users.insert_slots(0..SLOTS);
     }
 }

@@ -1,5 +1,5 @@
 //! The push job for one user: commits notifications for pending messages, sends the outstanding
-//! ones, records which were accepted, and corrects those that are no longer true.
+//! ones, records which were accepted, and corrects those that are out of date.
 
 mod corrections;
 
@@ -31,8 +31,8 @@ use super::pusher::JobContext;
 use super::schedule::{NextRun, RetryState, UserRetries};
 use super::sender::{PushDelivery, PushResult};
 
-/// A job starts no further request after this long, so that slow servers do not occupy its slot.
-/// Requests in flight have their own timeout.
+/// A job starts no further request after this long, so that slow servers cannot make it occupy one
+/// of the limited places for running jobs. Requests in flight have their own timeout.
 pub(super) const JOB_DURATION_MAX: Duration = Duration::from_secs(10);
 /// Delay before checking an online user with pending messages again. Their devices will probably
 /// acknowledge them by then.
@@ -41,7 +41,8 @@ const ONLINE_RECHECK_DELAY: Duration = Duration::from_secs(5);
 const COMMIT_FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// Delay before the next job after a shard could not be read.
 const READ_FAILURE_DELAY: Duration = Duration::from_secs(2);
-/// A [`PushAlert::edits`] that no message has, so the alert is always corrected.
+/// A value of [`PushAlert::edits`] that no message has. An alert with this value therefore always
+/// looks out of date, and is corrected.
 const UNKNOWN_EDITS: u64 = u64::MAX;
 /// Attempts to propose a command before it is left to the next job.
 const PROPOSE_ATTEMPTS_MAX: usize = 4;
@@ -52,8 +53,8 @@ const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(300);
 pub(super) struct JobResult {
     pub(super) user: UserId,
     pub(super) retries: UserRetries,
-    /// The follow-up jobs to schedule: for the registrations, and for the grace period.
-    /// Unless an event follows, nothing else checks the user again.
+    /// The follow-up jobs to schedule, for the registrations' remaining work and for the end of the
+    /// grace period. Apart from these jobs, only a new event makes the pusher check the user again.
     pub(super) next: Vec<NextRun>,
     /// The channels with pending posts, each of which needs a job of its own.
     pub(super) channels: Vec<ConversationId>,
@@ -64,10 +65,14 @@ pub(super) struct PushJob {
     pub(super) context: Arc<JobContext>,
     pub(super) user: UserId,
     pub(super) grace_elapsed: bool,
-    /// If set, the job notifies only of this channel's posts; otherwise only of other messages.
-    /// Follow-up jobs are always of the second kind, and find the posts that are left.
+    /// If set, the job notifies only of this channel's posts. Otherwise it notifies only of
+    /// messages outside channels.
+    ///
+    /// A follow-up job never has this set. Instead, it reports the channels whose posts are still
+    /// pending, and each of those gets a job of its own.
     pub(super) channel: Option<ConversationId>,
-    /// The badge count reads all of the user's conversations, so a job's notifications share one.
+    /// The badge count. Computing it reads all of the user's conversations, so it is computed once
+    /// and shared by all of the job's notifications.
     pub(super) badge: OnceCell<Option<u64>>,
     pub(super) retries: UserRetries,
 }
@@ -98,14 +103,16 @@ impl PushJob {
         let shards = &self.context.shards;
         let mut next = Vec::new();
         let mut pushes = shards.push_registrations(&self.user).await?;
-        // Lifting a suspension causes another job.
+        // A suspended user gets no notifications. No follow-up is needed, because lifting the
+        // suspension triggers another job.
         let is_suspended = |account: Account| account.state == AccountState::Suspended;
         if pushes.is_empty() || shards.user(&self.user).await?.is_some_and(is_suspended) {
             self.context.watches.lock().unwatch(&self.user);
             return Ok((UserRetries::new(), next));
         }
         if !self.is_leader() {
-            // By then the pusher knows it too, and leaves the user to a scan.
+            // This node no longer leads the user's shard. When the follow-up job is due, the pusher
+            // will know that too, and will replace the job with a scan request.
             next.extend(self.run_after(COMMIT_FAILURE_DELAY, false));
             return Ok((UserRetries::new(), next));
         }
@@ -117,12 +124,16 @@ impl PushJob {
             if !self.grace_elapsed {
                 next.extend(self.run_after(self.context.settings.grace_period(), true));
             } else if !self.context.presence.is_in_foreground(&self.user).await {
-                // A connection counts until its receipts are committed, which they may not have been
-                // when the scan read.
+                // The user is not online now, but may just have received the messages and
+                // disconnected. A connection counts as present until its receipts are committed, so
+                // those receipts are committed by now. The first scan may have read the cursors
+                // before that, so scan again with linearizable reads.
                 scan.restart_linearizable();
                 batches = scan.take_batches().await;
             } else if self.channel.is_none() {
-                // No device acknowledges a post, so a member would be checked until they read it.
+                // The user is online, so check them again later, unless this job is for a channel.
+                // Devices do not acknowledge the delivery of a post, so the member would be checked
+                // repeatedly until they read it.
                 next.extend(self.run_after(ONLINE_RECHECK_DELAY, true));
             }
         }
@@ -155,8 +166,8 @@ impl PushJob {
         Ok((retries, next))
     }
 
-    /// Commits notifications for the pending messages, or removes a registration whose session has
-    /// lapsed. Returns whether all commands were applied.
+    /// Commits notifications for the pending messages, or removes a registration whose device has
+    /// been offline so long that its session has lapsed. Returns whether all commands were applied.
     async fn commit_notifications(
         &self,
         batches: Vec<PendingBatch>,
@@ -203,7 +214,7 @@ impl PushJob {
             if let Some(waiting) = earlier.filter(|earlier| earlier.due > Instant::now()) {
                 return self.postpone(id, &mut progress, earlier, waiting.due).await;
             }
-            // Before taking a permit that other users need.
+            // Wait for the CPU budget now, before taking a host permit that other users need.
             cost::pace().await;
             if !self.is_leader() || Instant::now() >= deadline {
                 break;
@@ -250,7 +261,8 @@ impl PushJob {
         (id, None, self.next_or_retry(recorded, next))
     }
 
-    /// Records a registration's progress, and leaves its other notifications to a job at `at`.
+    /// Records a registration's progress, and leaves its remaining notifications to a follow-up job
+    /// that runs at `at`.
     async fn postpone(
         &self,
         id: PushId,
@@ -262,8 +274,11 @@ impl PushJob {
         (id, retry, self.next_or_retry(recorded, Some(NextRun { at, grace_elapsed: false })))
     }
 
-    /// If the conversation's shard is unavailable, sends the notification with an unread count of 1.
-    /// Fails without an attempt on a storage error. Records in `display` what a phone may now show.
+    /// Sends one notification unless it is obsolete, and records in `display` what the phone may
+    /// now show.
+    ///
+    /// If the conversation's shard is unavailable, it sends the notification with an unread count
+    /// of 1. On a storage error it fails without attempting to send.
     async fn send_unless_obsolete(
         &self,
         recipient: &Recipient,
@@ -273,7 +288,8 @@ impl PushJob {
         let JobContext { shards, cluster, sender, .. } = &*self.context;
         let target = &delivery.registration.target;
         let is_webhook = matches!(target, PushTarget::Webhook { .. });
-        // Browsers require every push to show a notification.
+        // Only APNs and FCM notifications can be corrected silently. Browsers require every push to
+        // show a notification.
         let is_correctable = matches!(target, PushTarget::Apns { .. } | PushTarget::Fcm { .. })
             && cluster.level() >= FeatureLevel::SECOND;
         let PushNotification { conversation, seq, .. } = delivery.notification;
@@ -281,18 +297,25 @@ impl PushJob {
         let with_level = recipient.in_conversations(shards, vec![conversation]).await?;
         let query = CheckNotification { recipient: with_level, conversation, seq };
         let state = match shards.query(query).await {
-            // Notifications are sent in order, so waiting would delay those of other shards.
+            // Do not wait for the shard: notifications are sent in order, so waiting would delay
+            // those of other shards.
             Err(problem) if problem.code == ProblemCode::Unavailable => {
                 NotificationState { unread: 1, alert: unchecked, is_pending: true, message: None }
             }
             checked => checked?,
         };
-        // Webhook receivers track notification numbers and get every one. A device needs no alert
-        // for a message that it already has.
+        // Skip the notification if the user has meanwhile received the message, because a device
+        // then needs no alert. Webhooks are an exception: their receivers track notification
+        // numbers, and so get every notification.
         if !is_webhook && !state.is_pending {
             if is_correctable {
-                // An earlier attempt may have arrived without a response, or before a crash. If
-                // none has, the phone still shows its previous alert, which a correction must replace.
+                // The notification is skipped now, but an earlier attempt may have reached the
+                // phone, even if no response arrived or the node crashed just afterwards. So record
+                // its alert as shown.
+                //
+                // It is also possible that no attempt reached the phone, which then still shows its
+                // previous alert, if it had one. In that case, mark the alert as out of date, so
+                // that a correction replaces it.
                 let has_previous = display.alerts.iter().any(|it| it.conversation == conversation);
                 let edits = if has_previous { UNKNOWN_EDITS } else { 0 };
                 display.set_alert(conversation, Some(PushAlert { conversation, seq, edits }));
@@ -307,7 +330,8 @@ impl PushJob {
             };
             content.badge = self.badge.get_or_init(count).await.map(|it| it.max(content.unread));
         }
-        // Another user may have registered the device since this job began.
+        // Check that the registration still exists. Another user may have registered the same
+        // device since this job began, which removes it.
         if !is_webhook && !shards.has_push_registration(&self.user, delivery.push).await? {
             return Ok(PushResult::Gone);
         }
@@ -355,8 +379,8 @@ impl PushJob {
         self.propose(delivery.push, command).await
     }
 
-    /// Commits how far the notifications were accepted. If this returns `false`, they will be sent
-    /// again.
+    /// Commits the number of the last notification that the target has accepted. If this returns
+    /// `false`, the commit failed, and those notifications will be sent again.
     async fn record_progress(&self, id: PushId, progress: &mut DeliveryProgress) -> bool {
         let display =
             (progress.display != progress.recorded_display).then(|| progress.display.clone());
@@ -404,8 +428,8 @@ impl PushJob {
     }
 }
 
-/// A registration's progress within one job, as notification numbers: `accepted` by the target, and
-/// `recorded` in the log.
+/// A registration's progress within one job. `accepted` is the number of the last notification that
+/// the target accepted, and `recorded` is the last one that is recorded in the log.
 struct DeliveryProgress {
     recorded: u64,
     accepted: u64,

@@ -1,8 +1,11 @@
-//! Removes the formatting from the start of a message, as `plainText` in the web client does. Both
-//! are tested with `clients/web/src/app/message/previews.json`.
+//! Converts the beginning of a message to plain text by removing its formatting.
 //!
-//! The syntax is stricter than `CommonMark`, whose parsers would alter `2*3*4`, `__init__` and `C:\*`:
-//! emphasis starts and ends only at the edge of a word, and there are no escapes, entities or HTML.
+//! It does the same as `plainText` in the web client. Both are tested with
+//! `clients/web/src/app/message/previews.json`.
+//!
+//! The syntax is stricter than `CommonMark`, whose parsers would alter `2*3*4`, `__init__` and
+//! `C:\*`: emphasis starts and ends only at the edge of a word, and there are no escapes, entities
+//! or HTML.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +18,8 @@ use icu_properties::{CodePointMapData, CodePointSetData};
 use serde::{Deserialize, Serialize};
 use url::{Position, Url};
 
-/// How much of a text is parsed. It leaves room for long ids and URLs, which a preview omits.
+/// How many bytes at the start of a text are parsed. This is more than a preview shows, because the
+/// text may contain long ids and URLs, which the preview omits.
 const PARSED_BYTES_MAX: usize = 2048;
 const FENCE: &str = "```";
 
@@ -84,8 +88,8 @@ fn heading(line: &str) -> Option<&str> {
     ((1..=6).contains(&(line.len() - rest.len())) && !title.is_empty()).then_some(title)
 }
 
-/// Returns the table that `lines` start with, with a dot between its cells, and how many lines it takes.
-/// Its second line has dashes for each column.
+/// If `lines` start with a table, returns its text, with a dot between the cells, and how many
+/// lines it takes. The second line of a table has dashes for each column.
 fn table(lines: &[&str], mentions: &BTreeSet<UserId>) -> Option<(Vec<Span>, usize)> {
     let rows: Vec<Vec<&str>> = lines.iter().map_while(|line| table_cells(line)).collect();
     let [head, dashes, body @ ..] = rows.as_slice() else { return None };
@@ -137,7 +141,7 @@ struct Opener {
     count: usize,
     /// The index of its span.
     span: usize,
-    /// The offset in the line after it.
+    /// The offset in the line just after this run of markers.
     end: usize,
 }
 
@@ -166,14 +170,14 @@ impl LineParser {
         self.spans
     }
 
-    /// Pairs the run of `marker` that `rest` starts with. Like the other rules, it returns what is
-    /// shown and how many bytes it has read.
+    /// Handles the run of `marker` that `rest` starts with, which may open or close emphasis. Like
+    /// the other parsing rules, it returns the span to show and how many bytes it has read.
     fn emphasis(&mut self, before: &str, rest: &str, marker: char) -> (Span, usize) {
         let after = rest.trim_start_matches(marker);
         let len = rest.len() - after.len();
         let previous = before.chars().next_back().unwrap_or(' ');
         let next = after.chars().next().unwrap_or(' ');
-        // Such as __init__, ~5 and *.txt.
+        // These markers are literal text, as in `__init__`, `~5` and `*.txt`.
         let is_literal = marker == '_' && len > 1
             || marker == '~' && len == 1
             || after.strip_prefix('.').is_some_and(starts_with_alphanumeric);
@@ -185,7 +189,8 @@ impl LineParser {
         {
             self.openers.truncate(index + 1);
             let mut opener = self.openers.remove(index);
-            // An emoticon, such as *_*.
+            // If there is only punctuation between the markers, this is an emoticon such as `*_*`,
+            // not emphasis.
             if before[opener.end..].chars().all(|it| it.is_ascii_punctuation()) {
                 break;
             }
@@ -203,14 +208,16 @@ impl LineParser {
     }
 
     fn bare_link(&self, rest: &str) -> Option<(Span, usize)> {
-        // In `**https://example.org**`, the last characters end the emphasis.
+        // Markers that close an open emphasis are not part of the URL, as in
+        // `**https://example.org**`.
         let is_open = |marker| self.openers.iter().any(|opener| opener.marker == marker);
         let url = leading_url(leading_url(rest)?.trim_end_matches(is_open))?;
         Some((link(url, url), url.len()))
     }
 }
 
-/// Reads at least one character, and up to where another rule may match.
+/// Reads plain text: at least one character, and then everything up to the next position at which
+/// another rule may match.
 fn literal(rest: &str) -> (Span, usize) {
     let is_markup =
         |(at, it): &(usize, char)| "*_~`@[".contains(*it) || starts_with_url(&rest[*at..]);
@@ -232,7 +239,8 @@ fn inline_code(rest: &str) -> (Span, usize) {
     (Span::Text(rest[..ticks].to_owned()), ticks)
 }
 
-/// Matches the longest id that is not part of a longer one, of an e-mail address or of a path.
+/// Matches a mention. It takes the longest user id that is not part of a longer id, an e-mail
+/// address or a path.
 fn mention(before: &str, rest: &str, mentions: &BTreeSet<UserId>) -> Option<(Span, usize)> {
     if before.ends_with(|it: char| it.is_ascii_alphanumeric() || "@/".contains(it)) {
         return None;
@@ -254,7 +262,8 @@ fn labelled_link(rest: &str) -> Option<(Span, usize)> {
     Some((link(label.replace(is_bidi_control, "").trim(), url), rest.len() - after.len()))
 }
 
-/// Adds the host that a link opens, unless its text starts with that.
+/// Returns a link's text together with the host that the link opens. The host is omitted if the
+/// text already starts with it.
 fn link(text: &str, url: &str) -> Span {
     let Ok(url) = Url::parse(url) else { return Span::Text(text.to_owned()) };
     let lowercase = text.to_lowercase();
@@ -317,7 +326,8 @@ fn may_follow_emphasis(it: char) -> bool {
         )
 }
 
-/// In scripts without spaces between words, every character may be one.
+/// Returns whether `it` can be at the edge of a word. In scripts without spaces between words,
+/// every character can.
 fn is_word_edge(it: char) -> bool {
     let unspaced = [Script::Han, Script::Hiragana, Script::Katakana, Script::Hangul, Script::Thai];
     it.is_whitespace()
@@ -330,7 +340,8 @@ fn category(it: char) -> GeneralCategory {
     CodePointMapData::<GeneralCategory>::new().get(it)
 }
 
-/// Returns whether `it` changes the direction of text, with which a name can be disguised.
+/// Returns whether `it` is a control character that changes the direction of text. Such characters
+/// can be used to disguise a name.
 pub(super) fn is_bidi_control(it: char) -> bool {
     CodePointSetData::new::<BidiControl>().contains(it)
 }

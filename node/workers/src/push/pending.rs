@@ -24,8 +24,8 @@ use super::preview::MessageSummary;
 /// A query ends once it has read this many rows, and a scan then yields to other tasks.
 const QUERY_ROWS_MAX: usize = 256;
 
-/// A user, with what decides which messages notify them. As a [`KeyRead`], it returns what an alert
-/// should show now.
+/// A user, with the settings that decide which messages notify them. Used as a [`KeyRead`], it
+/// reads what one of the user's alerts should show now.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Recipient {
     user: UserId,
@@ -33,7 +33,7 @@ pub(super) struct Recipient {
     ignored_senders: BTreeSet<UserHash>,
     /// The cluster setting `push_content`.
     pub(super) with_content: bool,
-    /// Of the conversations that a query asks about, those in which only mentions notify the user.
+    /// Those of the queried conversations in which only mentions notify the user.
     #[serde(default)]
     mentions_only: BTreeSet<ConversationId>,
 }
@@ -145,7 +145,8 @@ impl PendingBatch {
     }
 }
 
-/// Which messages of one conversation a registration needs no notification of.
+/// How far a registration has been notified of one conversation. It identifies the messages that
+/// need no further notification.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct PushMark {
     notified: Seq,
@@ -153,7 +154,8 @@ struct PushMark {
 }
 
 impl PushMark {
-    /// `list_marks` has the marks of the list entries, which hold for all registrations.
+    /// Returns the mark of the registration `push` in conversation `id`. `list_marks` has the marks
+    /// that are stored in the user's list entries, which apply to all registrations.
     fn new(
         push: &PushRegistration,
         id: ConversationId,
@@ -171,15 +173,16 @@ impl PushMark {
 
 /// Finds one user's pending messages, for the registrations without outstanding notifications.
 ///
-/// It reads the local shards first and no further than its caller needs, and then the remote ones
-/// concurrently. It reads each conversation once, however many registrations there are.
+/// It reads the local shards first, stopping as soon as its caller has enough, and then the remote
+/// shards concurrently. It reads each conversation once, however many registrations there are.
 pub(super) struct PendingScan<'a> {
     shards: &'a Shards,
     recipient: &'a Recipient,
     devices: Vec<DeviceId>,
     /// Whether the scan is limited to one channel. Otherwise, no post is added to a batch.
     is_of_channel: bool,
-    /// The unmuted conversations that have not been read yet, by shard. No list is empty.
+    /// The unmuted conversations that the scan has not read yet, in one list per shard. None of the
+    /// lists is empty.
     remaining: VecDeque<Vec<ConversationId>>,
     list_marks: BTreeMap<ConversationId, Seq>,
     /// The conversations in which only mentions notify the user.
@@ -195,8 +198,8 @@ pub(super) struct PendingScan<'a> {
 }
 
 impl<'a> PendingScan<'a> {
-    /// Reads the user's devices and candidate conversations, unless no registration can be notified. With
-    /// `channel`, the scan reads no other conversation.
+    /// Starts a scan by reading the user's devices and candidate conversations. It reads nothing if
+    /// no registration can be notified. If `channel` is set, the scan covers only that channel.
     pub(super) async fn new(
         shards: &'a Shards,
         recipient: &'a Recipient,
@@ -253,7 +256,8 @@ impl<'a> PendingScan<'a> {
         true
     }
 
-    /// Forgets the messages found so far, and reads all that is acknowledged from now on.
+    /// Discards the messages found so far, and restarts the scan with reads that see every write
+    /// acknowledged before now.
     pub(super) fn restart_linearizable(&mut self) {
         let found = self.batches.iter_mut().flat_map(|(_, batch)| batch.items.drain(..));
         let mut ids: Vec<ConversationId> = found.map(|(id, _)| id).collect();
@@ -278,7 +282,9 @@ impl<'a> PendingScan<'a> {
         batches.filter(|batch| !batch.items.is_empty()).collect()
     }
 
-    /// Asks one local shard, or else all remote ones, for up to `limit` pending messages each.
+    /// Reads the next conversations. If any remain in a local shard, it asks that one shard.
+    /// Otherwise it asks all remaining remote shards. Each shard returns up to `limit` pending
+    /// messages.
     async fn read_next(&mut self, limit: usize) {
         if self.rows >= QUERY_ROWS_MAX {
             self.rows = 0;
@@ -366,10 +372,11 @@ fn group_by_shard(shards: &Shards, mut ids: Vec<ConversationId>) -> VecDeque<Vec
 pub(super) struct FindPending {
     recipient: Recipient,
     devices: Vec<DeviceId>,
-    /// Each conversation with the marks of the registrations.
+    /// Each conversation, with the push mark that each of the user's registrations has in it.
     conversations: Vec<(ConversationId, Vec<PushMark>)>,
     limit: usize,
-    /// Whether a channel's post counts as found.
+    /// Whether a channel's pending post is returned in `found`. Otherwise the channel is listed in
+    /// `skipped_channels`.
     wants_posts: bool,
 }
 
@@ -444,9 +451,12 @@ impl FindPending {
         Ok(newest.filter(|(seq, at)| marks.iter().any(|mark| mark.needs(*seq, *at))))
     }
 
-    /// Returns the newest message from a sender who is not ignored that is visible to the user, is after
-    /// `covered_seq`, and was not delivered to any of the user's current or former devices in the
-    /// foreground. In a channel, only reading counts as delivery.
+    /// Returns the newest message that meets all of these conditions:
+    ///
+    /// * Its sender is not ignored, and it is visible to the user.
+    /// * It is after `covered_seq`.
+    /// * It was not delivered in the foreground to any of the user's current or former devices. In
+    ///   a channel, only reading counts as delivery.
     fn newest_from_others(
         &self,
         replica: &ShardReader,
@@ -468,8 +478,8 @@ impl FindPending {
     }
 }
 
-/// Reads what a notification of the messages up to `seq` should say now. It ignores later ones, which
-/// may still be deleted before they are notified.
+/// Reads what a notification of the messages up to `seq` should say now. It ignores later messages,
+/// which may still be deleted before their own notification is sent.
 #[derive(Serialize, Deserialize)]
 pub(super) struct CheckNotification {
     pub(super) recipient: Recipient,
@@ -482,7 +492,7 @@ pub(super) struct CheckNotification {
 pub(super) struct NotificationState {
     /// The user's unread messages in the whole conversation.
     pub(super) unread: u64,
-    /// The message to show, unless none is left.
+    /// The message that the alert should show, or `None` if there is no longer any.
     pub(super) alert: Option<PushAlert>,
     /// Whether that message has yet to reach a device in the foreground.
     pub(super) is_pending: bool,

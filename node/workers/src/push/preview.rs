@@ -14,10 +14,12 @@ use unicode_segmentation::UnicodeSegmentation as _;
 
 use super::markup::{self, Span};
 
-/// With two names of 256 bytes, this fits the 4 KiB that every push service accepts.
+/// The most characters of a preview. Together with two names of 256 bytes, it fits in the 4 KiB
+/// that every push service accepts.
 const PREVIEW_CHARS_MAX: usize = 140;
 
-/// What a preview describes, so that an app can word it in its own way and language.
+/// The kind of message that a preview describes, so that an app can describe it in its own words
+/// and language.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum MessageKind {
@@ -111,7 +113,8 @@ fn describe(body: &Body) -> (MessageKind, Vec<Span>) {
     (kind, markup::plain_text(&body.text, &body.mentions))
 }
 
-/// A URI's fragment says whether it is a voice note, and may name it (`docs/reference/files.md`).
+/// Returns the kind and the description of an attachment. The fragment of its URI says whether it
+/// is a voice note, and may contain its name (`docs/reference/files.md`).
 fn describe_file(uri: &str, body: &Body) -> (MessageKind, String) {
     if fragment_parameter(uri, "voice").is_some_and(|value| value == "true") {
         return (MessageKind::Voice, "Voice note".to_owned());

@@ -33,23 +33,27 @@ use super::watches::{Invalidations, Watches};
 
 /// Maximum number of concurrent jobs for due timers. A job mostly waits for external servers.
 pub(super) const JOBS_MAX: usize = 512;
-/// Maximum number of concurrent jobs for users that a scan found. With separate limits, neither kind
-/// starves the other. One slow host can occupy only half of them.
+/// Maximum number of concurrent jobs for users that a scan found.
+///
+/// Scan jobs and timer jobs have separate limits, so that neither kind starves the other. The
+/// per-host request limit lets one slow host occupy only half of the scan jobs.
 const SCAN_JOBS_MAX: usize = JOBS_MAX / 2;
-/// Maximum number of concurrent jobs for channels. It leaves a part of each host's request limit to
-/// other notifications.
+/// Maximum number of concurrent jobs for channels. It is below the per-host request limit, so that
+/// other notifications can still be sent to the same host.
 const CHANNEL_JOBS_MAX: usize = 96;
-/// A walk starts no job while this many of them run, which leaves the rest for mentions.
+/// A walk over a channel's members starts no job while this many channel jobs are running. The
+/// remaining places for channel jobs are kept for mentions.
 const WALK_JOBS_MAX: usize = 64;
-/// Delay before the scan that replaces a walk or check which did not fit, so that the queue can drain.
+/// If a walk or a check does not fit into its queue, a scan replaces it. The scan is delayed by
+/// this long, so that the queue can drain.
 const CHANNEL_OVERFLOW_DELAY: Duration = Duration::from_secs(60);
-/// How often the pusher collects its hints. The messages of a conversation that arrive between two
-/// ticks cost one pass over its members.
+/// How often the pusher collects its hints. However many messages a conversation gets between two
+/// ticks, the pusher goes through its members only once.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of timers, at about 200 bytes each.
 const TIMERS_MAX: usize = 100_000;
-/// Maximum number of users with retry state. Users beyond it are retried earlier than their backoff
-/// allows.
+/// Maximum number of users whose retry state is kept. If a user's state is dropped, their
+/// notifications are retried earlier than the backoff would allow.
 const RETRY_USERS_MAX: usize = 100_000;
 
 /// The dependencies of a [`Pusher`].
@@ -102,26 +106,28 @@ pub struct Pusher {
     leader_slots: LeaderSlots,
     timers: DueQueue<Timer, Instant>,
     retries: BTreeMap<UserId, UserRetries>,
-    /// The slots in which a user with a registration was seen. Any other slot has none, or awaits a
-    /// scan.
+    /// The slots in which a user with a registration was seen. Any other slot either has no such
+    /// user, or has yet to be scanned.
     registered_slots: BTreeSet<u16>,
     /// The unchecked users of the slot that is being scanned.
     scanned: Vec<UserId>,
-    /// The watched users whose alert shows a message that has changed. One deletion in a channel can
-    /// add all its members, so their jobs share the limit of the scans.
+    /// The watched users whose alert shows a message that has changed.
+    ///
+    /// One deletion in a channel can add all its members here, so their jobs count against the
+    /// limit for scan jobs.
     rechecks: DelayQueue<UserId>,
     jobs: JoinSet<JobResult>,
     scan_jobs: JoinSet<JobResult>,
     channels: ChannelQueue,
     channel_jobs: JoinSet<JobResult>,
-    /// The users with a running job, and the job that runs right after it.
+    /// The users with a running job, each with the job that must run as soon as that one has ended.
     running: HashMap<UserId, DeferredJob>,
     /// For users with a running job, the channels whose check has become due meanwhile.
     deferred_channels: HashMap<UserId, BTreeSet<ConversationId>>,
 }
 
-/// The job that became due for a user while another was running. If several did, the variant
-/// listed last wins.
+/// The job that became due for a user while another of their jobs was running. If several became
+/// due, only the one whose variant is listed last is kept.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum DeferredJob {
     /// No job became due.
@@ -204,7 +210,8 @@ impl Pusher {
                 biased;
                 _ = ticks.tick() => {
                     self.tick().await;
-                    // Leaves time for the other branches after a long tick.
+                    // Restart the interval, so that after a long tick the other branches get time
+                    // to run before the next tick.
                     ticks.reset();
                 }
                 Some(result) = self.jobs.join_next() => self.handle_job_result(result),
@@ -220,7 +227,8 @@ impl Pusher {
         }
     }
 
-    /// Reads the leadership, and starts the grace period of every hinted user. Reads no rows.
+    /// Refreshes which slots this node leads, and starts the grace period of every hinted user.
+    /// Reads no rows.
     async fn tick(&mut self) {
         self.leader_slots = self.cluster.leader_slots();
         self.start_due_jobs();
@@ -267,7 +275,8 @@ impl Pusher {
         self.handle_invalidations(invalidations);
     }
 
-    /// Schedules the corrections. They wait for a grace period, so that a user who is reading causes few.
+    /// Schedules the jobs that correct outdated alerts. They wait for a grace period, so that a
+    /// user who is actively reading causes few corrections.
     fn handle_invalidations(&mut self, mut invalidations: Invalidations) {
         let watches = self.hints.watches.lock();
         let viewers = watches.viewers(&invalidations);
@@ -282,7 +291,8 @@ impl Pusher {
         }
     }
 
-    /// Returns whether this node still leads a watched user, and otherwise leaves them to a scan.
+    /// Returns whether this node still leads the shard of a watched user. If it does not, it stops
+    /// watching the user. A scan finds them again if this node becomes the leader.
     fn keep_watching(&mut self, user: &UserId) -> bool {
         let is_led = self.check_here_or_defer(user.slot());
         if !is_led {
@@ -338,8 +348,8 @@ impl Pusher {
         }
     }
 
-    /// Returns whether a user in `slot` may have a registration and is led by this node. One who is
-    /// led by another node is left to a scan, in case this node becomes the leader.
+    /// Returns whether this node leads `slot` and a user in it may have a registration. If another
+    /// node leads the slot, a scan of it is requested, in case this node becomes the leader.
     fn check_here_or_defer(&mut self, slot: u16) -> bool {
         let is_registered = self.registered_slots.contains(&slot);
         let is_led = self.leader_slots.contains(slot);
@@ -367,13 +377,17 @@ impl Pusher {
             self.set_timer(user.clone(), next);
         }
         for channel in channels {
-            // Otherwise each notification's follow-up job would lead to the next notification.
+            // Skip the check if a waiting walk will reach this member anyway. Otherwise, in a busy
+            // channel, the follow-up job of each notification would find a new post and cause
+            // another notification.
             if !self.channels.has_waiting_walk(channel) {
                 self.request_check(MemberCheck { user: user.clone(), channel });
             }
         }
         self.keep_retries(user.clone(), retries);
-        // These have had their grace period. The first one starts, and defers the others again.
+        // The channel checks that were deferred during this job have already waited for their grace
+        // period, so they may start at once. Only the first one starts a job. The others find that
+        // job running, and are deferred again.
         let may_start = !has_deferred_job && self.channel_jobs.len() < CHANNEL_JOBS_MAX;
         for channel in self.deferred_channels.remove(&user).unwrap_or_default() {
             let check = MemberCheck { user: user.clone(), channel };
@@ -386,7 +400,8 @@ impl Pusher {
             return;
         }
         if self.retries.len() >= RETRY_USERS_MAX {
-            // Makes room by dropping any entry, such as that of a user whom another node now serves.
+            // The map is full, so drop an arbitrary entry. It may well belong to a user whom
+            // another node now serves.
             self.timers.count_overflows(1);
             self.retries.pop_first();
         }

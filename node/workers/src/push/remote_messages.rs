@@ -1,15 +1,18 @@
 //! Tells the pusher about new messages in the shards that this node does not hold.
 //!
-//! While the node leads users with registrations, it asks a replica of each such shard once a second
-//! which of those users are behind on messages after a position in the shard's event feed. The feed
-//! is replicated, so a position is valid on every replica. Of a channel, the answer names only the
-//! channel and the mentioned users. The feed has no reads or expiries, so while the node watches any
-//! alert, the answer also has the invalidations among the replica's recent events.
+//! While the node leads users with registrations, it polls a replica of each such shard once a
+//! second. The poll names a position in the shard's event feed, and asks which of those users have
+//! not received the messages after it. The feed is replicated, so a position is valid on every
+//! replica. For a channel, the answer contains only the channel and the mentioned users.
 //!
-//! Invariant: a position moves past a message only together with a hint for each recipient who is
-//! behind, or with a scan of their slots. The scan starts after the response, so it reads state that
-//! is at least as recent. A restart, a split, a move, a trimmed feed and a new leadership all cause
-//! such a scan; a failed request changes nothing.
+//! The feed does not record reads or expiries, which can make an alert out of date. So while the
+//! node watches any alert, the answer also contains the invalidations among the replica's recent
+//! events.
+//!
+//! Invariant: when the position advances past a message, the pusher either gets a hint for each
+//! recipient who has not received it, or scans their slots. The scan starts after the response, so
+//! it reads state that is at least as recent. A restart, a split, a move, a trimmed feed and a new
+//! leadership all cause such a scan. A failed request changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -32,8 +35,9 @@ use super::watches::Invalidations;
 
 /// How often each remote shard is asked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A poll is linearizable if no read of the shard has been for this long, so that a replica that is
-/// cut off from its leader does not hide messages for longer.
+/// If no read of the shard has been linearizable for this long, the next poll is made linearizable.
+///
+/// A replica that is cut off from its leader therefore cannot hide messages for longer than this.
 const BARRIER_INTERVAL: Duration = Duration::from_secs(10);
 /// Most feed rows that one poll reads.
 const FEED_ROWS_MAX: usize = 1024;
@@ -42,15 +46,15 @@ const MEMBERS_READ_MAX: usize = 8192;
 /// Most new messages of a conversation that are read to find out whether one user sent them all.
 const SENDERS_READ_MAX: usize = 16;
 
-/// How far one shard's messages have been reported.
+/// How far the polls have got in one remote shard's event feed.
 #[derive(Clone, Serialize, Deserialize)]
 struct Position {
     group: GroupId,
     /// The shard's slots. If they change, later events may refer to another shard's rows.
     shard_slots: Range<u16>,
-    /// The slots of the users who were reported.
+    /// The slots of the users whom the polls have covered so far.
     user_slots: Vec<Range<u16>>,
-    /// The number of the last event.
+    /// The number of the last event that the polls have covered.
     event: u64,
     /// The log index up to which invalidations were reported, if they were asked for.
     log_index: Option<u64>,
@@ -193,7 +197,8 @@ impl FindRecipients {
     }
 }
 
-/// Returns the user who sent all messages from `first` on, if there is one and they are few.
+/// Returns the sender of the messages from `first` on, if one user sent them all and there are only
+/// a few of them.
 fn only_sender(replica: &ShardReader, first: CanonicalId) -> Result<Option<UserId>, StoreError> {
     let range = MessageRange {
         after: Seq(first.seq.0.saturating_sub(1)).max(replica.expired_up_to(first.conversation)?),
@@ -232,8 +237,10 @@ impl RemoteMessages {
         Self { shards, remote, polls, next_poll_at: Instant::now(), wants_invalidations: false }
     }
 
-    /// Starts the polls that are due, for the users in `user_slots`. Returns whether a remote shard
-    /// has become local. Any user may then have a message that neither a poll nor an event reported.
+    /// Starts the polls that are due, for the users in `user_slots`.
+    ///
+    /// Returns whether a remote shard has become local. If so, any user may have a message from the
+    /// time of the switch, which neither a poll nor a local event has reported.
     pub(super) fn tick(&mut self, user_slots: &[Range<u16>]) -> bool {
         if Instant::now() < self.next_poll_at {
             return false;

@@ -27,9 +27,11 @@ pub(super) struct NextRun {
     pub(super) grace_elapsed: bool,
 }
 
-/// One of a user's two independent timers: the end of the grace period, and the next job for any
-/// other reason, such as a retry. With a single timer, jobs that run more often than the grace
-/// period would restart it forever.
+/// One of a user's two independent timers. One timer is for the end of the grace period. The other
+/// is for the next job that runs for any other reason, such as a retry.
+///
+/// With a single timer, jobs that run more often than the grace period would keep restarting that
+/// period, and it would never end.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Timer {
     pub(super) user: UserId,

@@ -80,7 +80,10 @@ impl ApnsClient {
 }
 
 /// Returns the headers that say how to deliver `content` (Apple, "Sending notification requests to
-/// APNs"). A push that sets the badge has the type `alert`, and a background push must have priority 5.
+/// APNs").
+///
+/// Apple requires the type `alert` for a push that sets the badge, and priority 5 for a background
+/// push.
 fn apns_headers(content: &PushContent, now: Timestamp) -> BTreeMap<&'static str, String> {
     let is_background = content.correction == Some(Correction::Withdraw) && content.badge.is_none();
     let mut headers = BTreeMap::from([
@@ -142,7 +145,8 @@ impl FcmClient {
         let fields = payload.as_object().into_iter().flatten();
         let data: serde_json::Map<String, Value> =
             fields.map(|(name, value)| (name.clone(), json!(value_to_string(value)))).collect();
-        // Android lowers the priority of an app whose urgent messages show no notification.
+        // Send corrections, which are silent, with normal priority. Android lowers the priority of
+        // an app whose high-priority messages show no notification.
         let priority = if content.correction.is_none() { "HIGH" } else { "NORMAL" };
         let collapse_key = content.conversation.map_or("badge".to_owned(), |id| id.to_string());
         let android = json!({
@@ -150,7 +154,7 @@ impl FcmClient {
             "ttl": format!("{TTL_SECONDS}s"),
             "collapse_key": collapse_key,
         });
-        // FCM uses this for an iPhone, and adds `data` to its payload.
+        // FCM uses the `apns` block when it delivers to an iPhone, and adds `data` to that payload.
         let apns =
             json!({ "headers": apns_headers(content, now), "payload": { "aps": content.aps() } });
         let message = json!({ "token": token, "data": data, "android": android, "apns": apns });

@@ -1,8 +1,10 @@
-//! Finds the users whose phones show something that an event may have made untrue (decision 0099).
+//! Finds the users whose phones show a notification that an event may have made out of date
+//! (decision 0099).
 //!
-//! A user's push job *watches* their alerts before it checks them, so every later change causes
-//! another job. Nothing here is stored: the scan of a new leader runs those jobs. For a user who is not
-//! watched, reading costs one lookup in memory.
+//! A user's push job registers their alerts here (*watches* them) before it checks whether they are
+//! up to date. Any change after that check therefore causes another job. The watches are only in
+//! memory: a new leader's scan runs the jobs again, which registers them again. When a user who is
+//! not watched reads a conversation, that costs only one lookup in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -18,19 +20,21 @@ const LAST_SEQ: Seq = Seq(u64::MAX);
 /// A message that an alert shows.
 pub(super) type ShownMessage = (ConversationId, Seq);
 
-/// Says which alerts and badges need a check.
+/// Describes which alerts and badges may be out of date, and so need a check.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Invalidations {
     /// Users who have read or left a conversation.
     pub(super) users: BTreeSet<UserId>,
-    /// The first and the last seq of the affected alerts.
+    /// For each conversation, the first and the last seq of the messages whose alerts may be out of
+    /// date.
     messages: BTreeMap<ConversationId, (Seq, Seq)>,
-    /// Events were missed, so all need one.
+    /// Whether events were missed, in which case all alerts and badges need a check.
     pub(super) is_incomplete: bool,
 }
 
 impl Invalidations {
-    /// Adds what `event` affects among the wanted users and conversations.
+    /// Adds the users and messages that `event` affects, but only for the users and conversations
+    /// that `wants_user` and `wants_conversation` accept.
     pub(super) fn record(
         &mut self,
         event: &ShardEvent,
@@ -57,7 +61,8 @@ fn affected_alerts(event: &ShardEvent) -> Option<(ConversationId, RangeInclusive
     match event {
         ShardEvent::Change { change, .. } => match change.kind {
             ChangeKind::Edited { seq, .. } => Some((change.conversation, seq..=seq)),
-            // The badge of a later alert has counted the message.
+            // A deletion also affects the alerts of later messages, because their badge counts
+            // included the deleted one.
             ChangeKind::Deleted { seq } => Some((change.conversation, seq..=LAST_SEQ)),
             _ => None,
         },
@@ -67,7 +72,8 @@ fn affected_alerts(event: &ShardEvent) -> Option<(ConversationId, RangeInclusive
     }
 }
 
-/// The users with an alert or a badge, and what this node's replicas have reported of them.
+/// The users whose phones show an alert or a badge, and the invalidations that this node's replicas
+/// have reported for them.
 #[derive(Default)]
 pub(super) struct Watches {
     by_user: BTreeMap<UserId, Vec<ShownMessage>>,
@@ -77,7 +83,7 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    /// Replaces what is watched of `user`. Returns `false` if there is no room.
+    /// Replaces the messages that are watched for `user`. Returns `false` if the table is full.
     pub(super) fn watch(&mut self, user: &UserId, messages: Vec<ShownMessage>) -> bool {
         self.unwatch(user);
         if self.entries + messages.len() >= ENTRIES_MAX {

@@ -72,14 +72,17 @@ pub(super) fn build_request(
         ("content-type", "application/octet-stream".to_owned()),
         ("content-encoding", "aes128gcm".to_owned()),
         ("ttl", TTL_SECONDS.to_string()),
-        // A sleeping phone may get anything less only when it wakes.
+        // With a lower urgency, a sleeping phone may not get the push until it wakes.
         ("urgency", "high".to_owned()),
     ];
     Some(Request { url: endpoint.to_owned(), headers, body: body.ok()?? })
 }
 
-/// Returns the `Topic` under which a push replaces a waiting one of the same conversation: 32
-/// characters (RFC 8030, section 5.4). It is keyed, so the service cannot tell who shares a conversation.
+/// Returns the `Topic` header, 32 characters long, which makes a push replace an undelivered one of
+/// the same conversation (RFC 8030, section 5.4).
+///
+/// The topic depends on the subscription's keys, so the push service cannot tell which users share
+/// a conversation.
 pub(super) fn topic(keys: SubscriptionKeys<'_>, conversation: ConversationId) -> String {
     let hash = hmac(keys.auth_secret, &[b"synod/topic/", conversation.to_string().as_bytes()]);
     BASE64.encode(&hash[..24])

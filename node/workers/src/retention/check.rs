@@ -1,5 +1,5 @@
-//! The check of one conversation: erases its expired messages and finds when the next is due.
-//! It also deletes the member rows of a deleted channel.
+//! Checks one conversation for retention: erases its expired messages, and finds out when the next
+//! message expires. It also deletes the member rows of a deleted channel.
 
 use chat::limits::{CHANNEL_BATCH_MAX, EXPIRE_MAX};
 use chat::{
@@ -13,22 +13,25 @@ use tokio::sync::Semaphore;
 
 /// Maximum number of commands for one conversation per check, after which others get their turn.
 const COMMANDS_PER_CHECK_MAX: usize = 64;
-/// Maximum number of messages that the commands in flight erase, which is all the work that a chat
-/// message can queue behind. There is no other limit on the rate of expiry.
+/// The most messages that all commands in flight may erase together. This limits how much work a
+/// new chat message may have to wait behind. There is no other limit on the rate of expiry.
 const MESSAGES_IN_FLIGHT_MAX: usize = 2 * EXPIRE_MAX as usize;
 /// Delay in milliseconds before rechecking a conversation whose command failed. It is about one
 /// failover.
 const RETRY_DELAY_MS: u64 = 2000;
-/// The device under which the worker's deletions are deduplicated, so that a sender cannot block
-/// one by using its change id first.
+/// The device id under which the worker's deletions are deduplicated.
+///
+/// If the worker used the sender's device, the sender could block a deletion by using the same
+/// change id first.
 const EXPIRY_DEVICE: DeviceId = DeviceId(u64::MAX);
 
 /// The result of a check.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct CheckResult {
-    /// When to check again. `None` if no message can expire, until an event says otherwise.
+    /// When to check the conversation again. `None` if none of its messages can expire, in which
+    /// case only an event causes another check.
     pub(super) next: Option<Timestamp>,
-    /// When the oldest expired message that the check found had been due.
+    /// The expiry time of the oldest expired message that the check found.
     pub(super) overdue_since: Option<Timestamp>,
 }
 
@@ -44,8 +47,8 @@ impl RetentionChecker {
         Self { shards, in_flight: Semaphore::new(MESSAGES_IN_FLIGHT_MAX) }
     }
 
-    /// Erases the messages of one conversation that had expired by `now`. If this node does not hold
-    /// its shard now, the check is due again soon.
+    /// Erases the messages of one conversation that had expired by `now`. If this node does not
+    /// currently hold the conversation's shard, the result asks for another check soon.
     pub(super) async fn check(
         &self,
         id: ConversationId,
@@ -60,8 +63,8 @@ impl RetentionChecker {
             if matches!(error, StoreError::NotLocal { .. }) {
                 return CheckResult { next: Some(retry_time(now)), overdue_since: None };
             }
-            // Logging is enough: the shard's state machine uses the same tables and stops the
-            // process at its next write.
+            // It is enough to log the storage error. The shard's state machine uses the same
+            // tables, and will stop the process at its next write.
             tracing::error!(%error, "cannot read expired messages from the local replica");
             CheckResult::default()
         })
@@ -103,7 +106,8 @@ impl RetentionChecker {
             for span in head.retention_spans {
                 let (due, succeeded) =
                     self.expire_span(shard, id, span, head.last_seq, now).await?;
-                // One batch of deletions per check, so that other conversations get their turn.
+                // If this span had expired messages, end the check after that one batch of
+                // deletions, so that other conversations get their turn.
                 if due.is_some_and(|due| due <= now) {
                     let next = if succeeded { Some(now) } else { retry_at };
                     return Ok(CheckResult { next, overdue_since: overdue_since.or(due) });
@@ -115,8 +119,12 @@ impl RetentionChecker {
         Ok(CheckResult { next: Some(now), overdue_since })
     }
 
-    /// Deletes the next member rows of a deleted channel. Starting `after` the last batch avoids
-    /// scanning its tombstones. Returns the last user, or `None` if nothing is known to be deleted.
+    /// Deletes the next batch of member rows of a deleted channel. `after` is the last user of the
+    /// previous batch. Starting there avoids scanning the tombstones of the rows that were already
+    /// deleted.
+    ///
+    /// Returns the last user of the batch, or `None` if no rows are left or the command is not
+    /// known to have taken effect.
     async fn purge_members(
         &self,
         shard: &LocalShard,
@@ -130,9 +138,11 @@ impl RetentionChecker {
         Ok(self.propose(id, &purge, EXPIRE_MAX as u32).await.then_some(last))
     }
 
-    /// Deletes the first expired messages of `span` on behalf of their senders. Returns when the
-    /// oldest of its messages was or is due, and whether all commands succeeded. Messages after
-    /// `last_seq` are left alone, because the period may have changed since the head was read.
+    /// Deletes the first expired messages of `span` on behalf of their senders. Returns the expiry
+    /// time of the span's oldest message, and whether all commands succeeded.
+    ///
+    /// `last_seq` comes from the conversation's head. Later messages are left alone, because the
+    /// retention period may have changed since the head was read.
     async fn expire_span(
         &self,
         shard: &LocalShard,
@@ -151,7 +161,7 @@ impl RetentionChecker {
         let Some(up_to) = messages.last().map(|message| message.seq) else {
             return Ok((due, true));
         };
-        // Handshakes stay, because a device that was offline needs all of them.
+        // Do not delete MLS handshakes, because a device that was offline needs all of them.
         messages.retain(|message| message.has_content);
         for message in messages {
             let delete = Command::Change(ChangeMessage {
@@ -194,8 +204,11 @@ struct ExpiredMessage {
     has_content: bool,
 }
 
-/// Returns when the first message of `range` was or is due, and the messages that have expired by
-/// `now`. A user can cause a check at will, so it reads at most one more than twice as many.
+/// Returns the expiry time of the first message of `range`, and the messages that have expired by
+/// `now`.
+///
+/// A user can trigger a check at will, so the read is kept cheap: if it finds `n` expired messages,
+/// it reads at most `2n + 1` messages.
 fn read_expired(
     shard: &LocalShard,
     id: ConversationId,

@@ -1,5 +1,7 @@
-//! What the shards tell the retention worker: the conversations whose next expiry may have become
-//! earlier. An ordinary message is not among them, because older messages expire before it.
+//! Collects hints for the retention worker from the shards: the conversations whose next expiry may
+//! have become earlier.
+//!
+//! An ordinary new message causes no hint, because older messages expire before it.
 
 use std::ops::Range;
 

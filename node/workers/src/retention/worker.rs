@@ -23,10 +23,11 @@ use super::hints::RetentionHints;
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of conversations in the queue, at about 150 bytes each.
 const QUEUED_MAX: usize = 1 << 18;
-/// Maximum number of concurrent checks of due conversations, and likewise of those found by a scan.
-/// With separate limits, neither kind starves the other.
+/// Maximum number of concurrent checks. The limit applies separately to conversations that are due
+/// and to those that a scan has found, so that neither kind starves the other.
 const CHECKS_MAX: usize = 64;
-/// How long the lag that a check found is reported. It spans the retry after a failed command.
+/// How long the metric keeps reporting a lag that a check has found. This is long enough to last
+/// until a failed command is retried.
 const LAG_WINDOW: Duration = Duration::from_secs(3);
 
 /// The per-node task that erases expired messages.
@@ -50,9 +51,11 @@ struct Schedule {
     queue: DueQueue<ConversationId, Timestamp>,
     /// The unchecked conversations of the slot that is being scanned.
     scanned: Vec<ConversationId>,
-    /// The conversations being checked, each with whether it became due again meanwhile.
+    /// The conversations that are being checked, each with a flag that says whether it has become
+    /// due again meanwhile.
     running: BTreeMap<ConversationId, bool>,
-    /// The greatest lag that a recent check found, in milliseconds, and when it did.
+    /// The greatest lag that a recent check found, in milliseconds, and the time at which it was
+    /// found.
     recent_lag: (u64, Instant),
 }
 
@@ -69,7 +72,8 @@ impl Schedule {
         }
     }
 
-    /// Returns whether a check of `id` may start. If one is running, another follows it.
+    /// Returns whether a check of `id` may start. If one is already running, returns `false`, and
+    /// arranges for another check to follow that one.
     fn start_check(&mut self, id: ConversationId) -> bool {
         !*self.running.entry(id).and_modify(|again| *again = true).or_insert(false)
     }
@@ -85,7 +89,8 @@ impl Schedule {
         }
     }
 
-    /// Returns how overdue the most overdue known expiry is.
+    /// Returns the lag: how long ago the oldest known message that has not been erased yet should
+    /// have expired.
     fn lag(&self) -> Duration {
         Duration::from_millis(self.age_ms(self.queue.next_at()).max(self.recent_lag_ms()))
     }
@@ -113,7 +118,7 @@ impl RetentionWorker {
         let mut due_checks = FuturesUnordered::new();
         let mut scan_checks = FuturesUnordered::new();
         for iteration in 0.. {
-            // A check that proposes nothing never waits.
+            // A check that proposes nothing never awaits, so yield to other tasks now and then.
             yield_periodically(iteration).await;
             let now = schedule.now;
             let cluster_retention = schedule.cluster_retention;
@@ -135,7 +140,8 @@ impl RetentionWorker {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => self.tick(&mut schedule),
-                // Before the scan, which may have a finished check ready in every iteration.
+                // Poll the due checks before the checks of the scan. The scan may have a finished
+                // check ready in every iteration, and would otherwise starve the due checks.
                 Some((id, result)) = due_checks.next() => schedule.finish_check(id, &result),
                 Some((id, result)) = scan_checks.next() => schedule.finish_check(id, &result),
                 () = yield_now(), if can_scan => {}
@@ -145,12 +151,15 @@ impl RetentionWorker {
 
     /// Reads the clock, the settings, the leadership and the hints. Reads no rows.
     fn tick(&self, schedule: &mut Schedule) {
-        // Before the clock is read, so that only what the last tick left undone counts.
+        // Report the lag before reading the clock, so that it counts only the work that the last
+        // tick left undone.
         metrics::gauge!("synod_retention_lag_seconds").set(schedule.lag().as_secs_f64());
         let now = self.clock.now();
         let seconds = self.cluster.settings().message_retention.as_secs();
         let cluster_retention = (seconds > 0).then_some(Retention(seconds));
-        // After the clock was stepped back, work that was due at once lies in the future.
+        // Scan all slots again if the cluster's retention period has changed, or if the clock was
+        // stepped back. After a step back, work that was queued as due immediately has a due time
+        // in the future, and would otherwise be delayed.
         if now < schedule.now || cluster_retention != schedule.cluster_retention {
             schedule.queue.request_scan(0..SLOTS, now);
         }
@@ -171,7 +180,8 @@ impl RetentionWorker {
             schedule.scanned =
                 schedule.queue.scan_next_slot(shards, schedule.now, |shard, slot| {
                     if !schedule.leader_slots.contains(slot) {
-                        // Left to a later scan, in case this node leads the shard again.
+                        // This node no longer leads the slot's shard. The error leaves the slot to
+                        // a later scan, in case this node becomes the leader again.
                         Err(StoreError::NotLocal { slot })
                     } else if has_cluster_period {
                         shard.conversations_in_slot(slot)

@@ -22,8 +22,12 @@ use crate::ApiState;
 use crate::extract::invalid_field;
 use crate::proposals::require_accepted;
 
-/// Stores `lines`, each with its number, up to the first bad one. No two are of the same group. A line
-/// that differs only in its members is not counted, but added to `other_members`.
+/// Stores `lines`, each with its line number, up to the first bad one. Each line is for a different
+/// group.
+///
+/// If a line differs from the stored group only in its members, a later `members` line may explain
+/// the difference. Such a line is therefore not included in the import's counts yet, but added to
+/// `other_members`.
 pub(super) async fn store(
     state: &ApiState,
     lines: Vec<(u64, GroupLine)>,
@@ -69,7 +73,8 @@ pub(super) async fn store(
     Ok(counts)
 }
 
-/// Checks that the group may be created or, if it exists, have the history. Returns it in that case.
+/// Checks that the group may be created or, if it exists already, that history may be imported into
+/// it. Returns the group if it exists.
 async fn check(
     state: &ApiState,
     line: &GroupLine,
@@ -84,10 +89,12 @@ async fn check(
     }
     let stored = StoredGroup::read(state, &line.group, line.members.clone()).await?;
     let ConversationView { head, members, .. } = &stored.view;
-    // Any user may have created a group of unknown origin. It gets its first message only if it has
-    // exactly the listed members, and none has more rights than the line gives them.
+    // If the group's origin is not recorded, any user may have created the group. Before its first
+    // message is imported, check that the group has exactly the members that the line lists, and
+    // that none of them has more rights than the line gives them.
     if stored.origin.is_none() && head.last_seq == Seq(0) {
-        // A passive member was added by a user.
+        // A member is passive only if a user added them, never if an import did. A group with a
+        // passive member therefore does not match the line.
         let are_as_listed = members.iter().all(|(user, (member, _))| {
             !member.passive && (member.role == Role::Member || *user == line.members[0])
         });
@@ -122,7 +129,8 @@ async fn create(state: &ApiState, line: &GroupLine, names: &Names<'_>) -> Result
     let proposed =
         state.propose_to_conversation(ConversationId::group(&line.group), &command).await?;
     if matches!(proposed.outcome, Outcome::Refused(Refusal::NameTaken)) {
-        // Perhaps by an earlier attempt of this command, or by a concurrent import.
+        // The group may have been created by an earlier attempt of this command, or by a concurrent
+        // import.
         let detail = "a group was created during the import; send the same lines again";
         return Err(Problem::new(ProblemCode::UnknownOutcome, detail));
     }
@@ -131,7 +139,10 @@ async fn create(state: &ApiState, line: &GroupLine, names: &Names<'_>) -> Result
     Ok(())
 }
 
-/// A later export may have suspended the owner. The roles of a group in live use are left alone.
+/// Gives the group an active owner if its owner is suspended. This can happen when a newer export
+/// of the other system is imported after an older one.
+///
+/// Does not change the roles of a group that is already in live use.
 async fn replace_suspended_owner(
     state: &ApiState,
     line: &GroupLine,
@@ -144,18 +155,19 @@ async fn replace_suspended_owner(
     ensure_active_owner(state, &line.group, preferred, &BTreeSet::new()).await
 }
 
-/// An existing group, and how some users relate to it.
+/// An existing group, with the membership state of the users that were asked about.
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredGroup {
     pub(super) view: ConversationView,
-    /// Those of the users who have left, or were removed or banned.
+    /// The requested users who have left the group, or were removed or banned.
     pub(super) departed: BTreeMap<UserId, Departure>,
     origin: Option<GroupOrigin>,
     custom: Option<CustomData>,
 }
 
 impl StoredGroup {
-    /// Reads a group linearizably. Refuses one that is missing or deleted, or whose id a user chose.
+    /// Reads a group linearizably. Fails if the group does not exist, was deleted, or was created
+    /// by a user.
     pub(super) async fn read(
         state: &ApiState,
         group: &GroupId,

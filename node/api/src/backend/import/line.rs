@@ -22,8 +22,8 @@ use crate::backend::users::parse_name;
 use crate::extract::{JsonObject, invalid_field, parse_group_id, parse_user_id};
 use crate::user::groups::{parse_channel, parse_custom};
 
-/// The fields of a live message that an import cannot keep. It refuses them, so that none is dropped
-/// unnoticed.
+/// The fields that a message sent through the normal API can have, but that an import cannot
+/// preserve. A line with such a field is refused, so that no data is dropped silently.
 const REFUSED_FIELDS: [&str; 21] = [
     "attachments",
     "canonicalId",
@@ -64,7 +64,7 @@ pub(super) struct UserLine {
 pub(super) struct GroupLine {
     pub(super) group: GroupId,
     pub(super) name: String,
-    /// In the line's order. Never empty.
+    /// The members, in the order in which the line lists them. Never empty.
     pub(super) members: Vec<UserId>,
     pub(super) custom: Option<CustomData>,
     pub(super) channel: Option<Posting>,
@@ -81,11 +81,12 @@ pub(super) struct MembersLine {
 pub(super) struct MessageLine {
     pub(super) conversation: ConversationId,
     pub(super) sender: UserId,
-    /// `None` in a group.
+    /// The receiver of a direct message, or `None` for a message to a group.
     pub(super) receiver: Option<UserId>,
     pub(super) id: MessageId,
     pub(super) sent_at: Timestamp,
-    /// Without the seqs of the next two fields, which only the conversation's shard knows.
+    /// The body, without the seqs of the messages that `reply_to` and `thread` refer to. Only the
+    /// conversation's shard knows those seqs.
     pub(super) body: Body,
     pub(super) reply_to: Option<MessageId>,
     pub(super) thread: Option<MessageId>,
@@ -93,7 +94,7 @@ pub(super) struct MessageLine {
 }
 
 impl MessageLine {
-    /// Returns the sender and those who reacted.
+    /// Returns the message's sender and the users who reacted to it.
     pub(super) fn authors(&self) -> impl Iterator<Item = &UserId> {
         self.reactions.keys().chain([&self.sender])
     }

@@ -1,4 +1,5 @@
-//! Applies a `members` line, and keeps an imported group in the hands of an active owner.
+//! Applies a `members` line of an import, and makes sure that the imported group keeps an active
+//! owner.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,8 @@ use crate::ApiState;
 use crate::extract::{invalid_field, parse_user_id};
 use crate::proposals::require_accepted;
 
-/// Applies the line with this number. Removals come first, so that they make room.
+/// Applies a `members` line, whose line number is `number`. Removals are applied before additions,
+/// so that they free space in the group for the new members.
 pub(super) async fn store(
     state: &ApiState,
     number: u64,
@@ -59,7 +61,8 @@ pub(super) async fn store(
     Ok(counts)
 }
 
-/// Checks a line that has only the users whose membership changes, before any of it is applied.
+/// Checks the line before any of it is applied. The caller has already dropped the users whose
+/// membership the line would not change.
 fn check(line: &MembersLine, stored: &StoredGroup, names: &Names<'_>) -> Result<(), Problem> {
     let group = &line.group;
     let head = &stored.view.head;
@@ -113,7 +116,8 @@ async fn remove_members(
     if !owners.is_empty() {
         ensure_active_owner(state, group, Vec::new(), &line.remove).await?;
     }
-    // Without a successor, a channel's last owner can leave only after everybody else.
+    // Remove the owners last. If nobody can succeed a channel's last owner, that owner can leave
+    // only after all other members have left.
     for chunk in others.chunks(CONCURRENCY).chain(owners.chunks(CONCURRENCY)) {
         let mut removals = Vec::new();
         for &member in chunk {
@@ -128,9 +132,12 @@ async fn remove_members(
     Ok(())
 }
 
-/// Makes an active member an owner, unless an active owner remains after those `leaving` have left. It
-/// tries the `preferred` members first, and then all by id. If nobody is active and no owner remains, it
-/// takes any member. Must follow a linearizable read of the group.
+/// Makes an active member an owner, unless the group still has an active owner once the users in
+/// `leaving` have left.
+///
+/// A member is active if their account is. The `preferred` members are tried first, and then all
+/// members in id order. If no member is active and no owner remains, any member is picked. The
+/// caller must have made a linearizable read of the group first.
 pub(super) async fn ensure_active_owner(
     state: &ApiState,
     group: &GroupId,

@@ -1,7 +1,7 @@
 //! Stores one batch of imported messages, with one command for each conversation.
 //!
-//! A replica of the conversation first [plans](super::plan) its lines. The command is valid only for the
-//! last seq that the plan saw.
+//! First, a replica of each conversation [plans](super::plan) that conversation's lines. The
+//! command is valid only while the conversation's last seq is still the one that the plan saw.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,7 +81,9 @@ async fn store_batches(
     state: &ApiState,
     mut batches: Vec<ConversationBatch>,
 ) -> Result<(), Problem> {
-    // First, so that no message is stored which its sender's export or erasure would miss.
+    // Exporting or erasing a user's data visits the conversations in which the user is recorded as
+    // a participant. So record the senders who are not members as participants before storing their
+    // messages. Otherwise an export or erasure could miss a stored message.
     let outsiders = batches.iter().flat_map(|batch| batch.participations_of(&batch.outsiders));
     record_participation(state, outsiders.collect()).await?;
     let mut authors: Vec<_> =
@@ -93,8 +95,9 @@ async fn store_batches(
         }
         try_join_all(commits).await?;
     }
-    // The erasure of a sender who was deleted during this batch may have missed these messages.
-    // Recording their participation restarts it.
+    // If a sender was deleted while this batch was being stored, the erasure of their data may have
+    // missed these messages. Recording the sender as a participant of the conversation restarts
+    // that erasure.
     let names = Names::read(state, authors.iter().map(|(user, _)| user.clone()).collect()).await?;
     authors.retain(|(user, _)| names.has_state(user, AccountState::Deleted));
     record_participation(state, authors).await
@@ -109,8 +112,11 @@ fn check_users(names: &Names<'_>, line: &MessageLine) -> Result<(), Problem> {
     not_deleted.try_for_each(|user| names.check_user("mentions", user))
 }
 
-/// Grants each conversation the assets of its new messages, as a send does. Returns the results by line
-/// number. A grant whose message is not stored after all gives no access, and is revoked later.
+/// Grants each conversation access to the assets of its new messages, as a normal send does.
+/// Returns the results by line number.
+///
+/// If a message ends up not being stored, the grant for its assets gives nobody access, and is
+/// revoked later.
 async fn grant_assets(
     state: &ApiState,
     conversations: &[Vec<CheckedLine>],
@@ -166,7 +172,8 @@ async fn record_participation(
 struct ConversationBatch {
     id: ConversationId,
     after: Seq,
-    /// Each message is followed by its reactions.
+    /// The commands that store the messages. The command for each message is followed by the
+    /// commands for its reactions.
     messages: Vec<Command>,
     authors: BTreeSet<UserId>,
     /// See [`Plan::outsiders`].
@@ -176,7 +183,8 @@ struct ConversationBatch {
 }
 
 impl ConversationBatch {
-    /// Takes the lines before number `end`, and counts them. Returns `None` if none is new.
+    /// Builds the batch from the lines whose number is below `end`, and adds them to `counts`.
+    /// Returns `None` if none of these lines is new.
     fn new(
         state: &ApiState,
         lines: Vec<CheckedLine>,
@@ -247,7 +255,9 @@ impl ConversationBatch {
             propose(&state.router, id.slot(), command).await?.outcome,
             Outcome::Accepted(_)
         ) {
-            // Perhaps by an earlier attempt of this very command. A new plan will tell.
+            // The conversation has changed since the plan was made, possibly through an earlier
+            // attempt of this same command. So it is unknown whether the lines were stored. When
+            // the caller sends them again, a new plan will show that.
             let detail = "a conversation changed during the import; send the same lines again";
             return Err(Problem::new(ProblemCode::UnknownOutcome, detail));
         }

@@ -1,5 +1,8 @@
-//! Plans the message lines of one conversation, on one of its replicas: finds those that are stored
-//! already, the seqs that replies refer to, and the first line that cannot be stored.
+//! Plans the import of one conversation's message lines. The planning runs on one of the
+//! conversation's replicas.
+//!
+//! It finds the messages that are stored already, the seqs that replies refer to, and the first
+//! line that cannot be stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,21 +27,22 @@ use crate::extract::invalid_field;
 pub(super) struct CheckedLine {
     pub(super) number: u64,
     pub(super) line: MessageLine,
-    /// Why its users rule it out, unless it is stored already.
+    /// Set if the line names a user whom it may not name, and gives the reason. The refusal is
+    /// ignored if the line's message is already stored.
     pub(super) refusal: Option<Problem>,
 }
 
 /// What to do with one line.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Step {
-    /// Its message is stored already.
+    /// Skip the line, because its message is already stored.
     Skip {
         different_field: Option<String>,
     },
     Store(References),
 }
 
-/// The seqs that a line's `replyTo` and `threadId` stand for.
+/// The seqs of the messages that a line's `replyTo` and `threadId` refer to.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct References {
     pub(super) reply_to: Option<Seq>,
@@ -50,11 +54,12 @@ pub(super) struct References {
 pub(super) struct Plan {
     /// The conversation's last seq.
     pub(super) after: Seq,
-    /// One for each line before the refused one.
+    /// One step for each line, up to the first line that cannot be stored.
     pub(super) steps: Vec<Step>,
     /// The number of the first line that cannot be stored, and why.
     pub(super) refusal: Option<(u64, Problem)>,
-    /// The authors who are not members of the group, and are not known to have written there.
+    /// The authors who are not members of the group, and for whom there is no record yet that they
+    /// have written in it.
     pub(super) outsiders: BTreeSet<UserId>,
 }
 
@@ -67,7 +72,7 @@ impl KeyRead for PlanImport {
     const IS_BACKGROUND: bool = true;
     const KEYS_PER_YIELD: usize = 16;
     const KEYS_PER_QUERY: usize = 256;
-    /// Never empty.
+    /// The lines of one conversation. The list is never empty.
     type Key = Vec<CheckedLine>;
     type Value = Plan;
 
@@ -122,7 +127,8 @@ struct Planner<'a> {
     /// The last seq and its time, including the planned lines.
     last_planned_seq: Seq,
     last_planned_at: Timestamp,
-    /// Several senders may have used one id.
+    /// The planned lines by message id. An id can have several lines, because different senders may
+    /// have used the same id.
     planned: BTreeMap<&'a MessageId, Vec<Planned<'a>>>,
 }
 
@@ -168,7 +174,8 @@ impl<'a> Planner<'a> {
         Ok(Ok(Step::Store(references)))
     }
 
-    /// A reference to an unknown message is `None`.
+    /// Resolves the line's references to other messages into seqs. A reference to an unknown
+    /// message becomes `None`.
     fn resolve(&self, line: &MessageLine) -> Result<References, StoreError> {
         let find = |id: &Option<MessageId>| {
             id.as_ref().map_or(Ok(None), |id| self.find(line.conversation, id))
@@ -202,8 +209,11 @@ impl<'a> Planner<'a> {
         Some(invalid_field(field, reason))
     }
 
-    /// Returns a [`Step::Skip`] if the sender's id was imported before. Erased content cannot be
-    /// compared, so only its time is. Reactions that people have added since are no difference.
+    /// If a message with this sender and id was imported before, compares the line with that
+    /// message and returns a [`Step::Skip`] that names the field that differs, if any.
+    ///
+    /// If the message's content has been erased, only its time is compared. Reactions that users
+    /// have added since the import do not count as a difference.
     fn compare_with_earlier(
         &self,
         line: &MessageLine,
@@ -299,7 +309,9 @@ fn different_field(
     earlier: &Body,
 ) -> Option<&'static str> {
     let body = &line.body;
-    // The thread of a quoted message is no longer known once that is deleted.
+    // A reply without its own `threadId` inherits the thread of the message that it quotes. If the
+    // quoted message has since been deleted, its thread is no longer known. So the thread of such a
+    // reply is not compared.
     let follows_quote = line.thread.is_none() && line.reply_to.is_some();
     first_difference([
         ("messageText", body.text == earlier.text),

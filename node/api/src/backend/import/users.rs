@@ -12,7 +12,8 @@ use crate::ApiState;
 use crate::extract::invalid_field;
 use crate::proposals::require_accepted;
 
-/// Stores `lines`, each with its number, up to the first bad one. No two are of the same user.
+/// Stores `lines`, each with its line number, up to the first bad one. Each line is for a different
+/// user.
 pub(super) async fn store(
     state: &ApiState,
     lines: Vec<(u64, UserLine)>,
@@ -69,7 +70,8 @@ pub(super) async fn store(
     Ok(counts)
 }
 
-/// Compares the fields that the line has. Those of a deleted account are gone.
+/// Returns the first field of the line that differs from the account. Only the fields that the line
+/// has are compared. A deleted account has no fields left to compare.
 fn different_field(line: &UserLine, account: &Account) -> Option<&'static str> {
     if account.state == AccountState::Deleted {
         return None;

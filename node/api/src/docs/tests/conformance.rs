@@ -77,7 +77,8 @@ impl Generator<'_> {
         if let Some(options) = schema["enum"].as_array() {
             return self.pick(options).clone();
         }
-        // A nullable type is an array that starts with the other type.
+        // For a nullable value, `type` is an array such as `["string", "null"]`, whose first item
+        // is the actual type.
         match schema["type"].as_str().or(schema["type"][0].as_str()) {
             Some("string") => self.string(schema),
             Some("integer") => {

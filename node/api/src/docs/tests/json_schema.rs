@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::super::openapi::resolve;
 
-/// Returns the items of an array; none for any other value.
+/// Returns the items of a JSON array, or an empty slice if the value is not an array.
 pub(super) fn items(array: &Value) -> &[Value] {
     array.as_array().map_or(&[], Vec::as_slice)
 }

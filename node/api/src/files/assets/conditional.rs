@@ -29,8 +29,10 @@ pub(crate) fn is_not_modified(headers: &HeaderMap, etag: &ETag) -> bool {
     lists.any(|list| list == "*" || list.split(',').map(str::trim).any(matches))
 }
 
-/// Compares a client's tag with `etag`. Whitespace in a tag fails a debug assertion in `headers`,
-/// so its `IfNoneMatch` and `IfRange` must not see unchecked input.
+/// Compares a client's tag with `etag`.
+///
+/// `IfNoneMatch` and `IfRange` from the `headers` crate must not be given unchecked input, because
+/// whitespace in a tag fails a debug assertion there.
 fn is_same_tag(tag: &str, etag: &ETag) -> bool {
     tag.bytes().all(|byte| byte.is_ascii_graphic())
         && tag.parse().is_ok_and(|tag: ETag| tag == *etag)
@@ -48,8 +50,10 @@ pub(super) fn requested_range(headers: &HeaderMap, etag: &ETag, size: u64) -> Re
     }
 }
 
-/// Parses a single byte range. `headers::Range` drops a suffix that is longer than the content, and
-/// does not tell a malformed range from an unsatisfiable one.
+/// Parses a single byte range.
+///
+/// `headers::Range` is not used, because it drops a suffix range that is longer than the content,
+/// and does not distinguish a malformed range from an unsatisfiable one.
 fn parse_range(range: &str, size: u64) -> Option<RequestedRange> {
     let (unit, spec) = range.split_once('=')?;
     if !unit.trim().eq_ignore_ascii_case("bytes") || spec.contains(',') {

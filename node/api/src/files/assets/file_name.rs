@@ -20,7 +20,8 @@ pub(super) fn from_headers(headers: &HeaderMap) -> String {
         let encoded = value.splitn(3, '\'').nth(2)?;
         Some(decode(&percent_decode_str(encoded).collect::<Vec<_>>()))
     });
-    // Browsers write a quotation mark as `%22`, and do not escape the percent sign.
+    // In `filename`, browsers write a quotation mark as `%22` but do not escape the percent sign.
+    // So only `%22` is replaced, and the name is not percent-decoded.
     let name = extended.or_else(|| Some(parameter(&value, "filename")?.replace("%22", "\"")));
     sanitize(&name.unwrap_or_default())
 }
@@ -64,7 +65,9 @@ pub(super) fn parameter(text: &str, name: &str) -> Option<String> {
         let value = value.trim_start();
         let (value, after) = match value.strip_prefix('"') {
             Some(quoted) => {
-                // Browsers do not escape backslashes, so one may precede the closing quote.
+                // The value ends at the first quote that has no backslash before it. Browsers do
+                // not escape backslashes, though, so the closing quote may follow one. If every
+                // quote does, use the last.
                 let mut quotes = quoted.match_indices('"').map(|(at, _)| at);
                 let end = quotes.find(|at| !quoted.split_at(*at).0.ends_with('\\'));
                 quoted.split_at(end.or_else(|| quoted.rfind('"'))?)

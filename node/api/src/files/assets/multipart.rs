@@ -15,8 +15,8 @@ use super::file_name::{self, parameter};
 
 /// Longest boundary (RFC 2046, 5.1.1).
 const BOUNDARY_BYTES_MAX: usize = 70;
-/// Longest header section of one part, including any preamble. `multer` buffers both, and scans
-/// them again whenever input arrives.
+/// The maximum size of one part's header section, including any preamble before it. The limit is
+/// needed because `multer` buffers both, and scans them again whenever input arrives.
 const PART_HEADERS_BYTES_MAX: usize = 16 << 10;
 /// Most bytes that may precede the file, such as other form fields.
 const SKIPPED_BYTES_MAX: usize = 1 << 20;
@@ -54,7 +54,8 @@ pub(super) async fn first_file(
         if header(CONTENT_DISPOSITION).is_some_and(|disposition| is_file(&disposition)) {
             let media_type = header(CONTENT_TYPE).unwrap_or(DEFAULT_MEDIA_TYPE.into()).into_owned();
             let name = file_name::from_headers(part.headers());
-            // The asset service limits the size of the file.
+            // Lift the parser's byte budget: from here on, the asset service limits the size of the
+            // file.
             feeder.budget = usize::MAX;
             let content = futures::stream::unfold((feeder, part), |(mut feeder, mut part)| async {
                 Some((feeder.run(part.chunk()).await.transpose()?, (feeder, part)))
@@ -66,13 +67,16 @@ pub(super) async fn first_file(
     Err(malformed("the form contains no file; send a part with a filename, or one named file"))
 }
 
-/// Passes the body to `multer` only when it needs more input. Given the body itself, `multer` would
-/// buffer everything that is ready, without backpressure on a fast sender.
+/// Passes the body to `multer` only when `multer` needs more input.
+///
+/// If `multer` were given the body directly, it would buffer all data that is ready, and a fast
+/// sender would get no backpressure.
 struct ParserFeeder<S> {
     body: S,
     /// The rest of the last chunk of `body`.
     unread: Bytes,
-    /// Holds at most one item, because the parser empties it on every poll.
+    /// The channel that feeds the parser. It is unbounded, but holds at most one item, because the
+    /// parser empties it on every poll.
     parser: mpsc::UnboundedSender<Result<Bytes, Infallible>>,
     /// How many more bytes may be passed to the parser.
     budget: usize,
@@ -184,7 +188,8 @@ mod tests {
         assert_eq!(read(&before, 65_536).await, Err(ProblemCode::InvalidRequest));
     }
 
-    /// Returns a body that is always ready and never ends.
+    /// Returns a body that begins with `start` and then continues forever. Its next chunk is always
+    /// ready at once.
     fn endless(start: &'static str) -> impl Stream<Item = Result<Bytes, Problem>> {
         let filler = std::iter::repeat(Bytes::from(vec![b'a'; 1 << 20]));
         futures::stream::iter(std::iter::once(Bytes::from(start)).chain(filler).map(Ok))

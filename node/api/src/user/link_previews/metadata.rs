@@ -1,7 +1,7 @@
-//! Finds what an HTML page says about itself.
+//! Extracts the metadata for a link preview, such as the title and image, from an HTML page.
 //!
-//! Sites put that into `<meta>` tags for this very purpose, as the [Open Graph protocol](https://ogp.me)
-//! specifies. Without those, the page's `<title>` and its plain description are used.
+//! Sites provide this in `<meta>` tags, as the [Open Graph protocol](https://ogp.me) specifies.
+//! Without those tags, the page's `<title>` and its plain description are used.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,12 +15,13 @@ use unicode_segmentation::UnicodeSegmentation as _;
 const TITLE_NAMES: [&str; 3] = ["og:title", "twitter:title", TITLE_ELEMENT];
 const DESCRIPTION_NAMES: [&str; 3] = ["og:description", "twitter:description", "description"];
 const IMAGE_NAMES: [&str; 3] = ["og:image", "og:image:url", "twitter:image"];
-/// Stands for the text of the `<title>` element among those names.
+/// A made-up tag name that stands for the text of the `<title>` element in the lists of tag names
+/// above.
 const TITLE_ELEMENT: &str = "<title>";
 /// A page must declare its encoding within this many bytes (HTML, "Specifying the document's character encoding").
 const CHARSET_WITHIN_BYTES: usize = 1024;
 
-/// What a page says about itself. A text that it lacks is empty.
+/// The metadata of a page. A text field is empty if the page does not provide it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Metadata {
     pub(super) title: String,
@@ -30,7 +31,7 @@ pub(super) struct Metadata {
 }
 
 impl Metadata {
-    /// Reads the start of a response. It finds nothing in one that is not HTML.
+    /// Parses the start of a response body. If the response is not HTML, the metadata is empty.
     pub(super) fn parse(content_type: Option<&str>, body: &[u8]) -> Self {
         let content_type = content_type.unwrap_or_default().to_ascii_lowercase();
         if !["text/html", "application/xhtml+xml"].iter().any(|html| content_type.starts_with(html))
@@ -47,7 +48,8 @@ impl Metadata {
     }
 }
 
-/// Decodes a page by the charset of its header, or else by the one that it declares itself.
+/// Decodes a page with the charset in its `Content-Type` header or, if there is none, with the
+/// charset that the page itself declares.
 fn decode<'a>(content_type: &str, body: &'a [u8]) -> Cow<'a, str> {
     let charset_in = |text: &str| {
         let value = text.split_once("charset=")?.1.trim_start_matches(['"', '\'']);
@@ -58,10 +60,10 @@ fn decode<'a>(content_type: &str, body: &'a [u8]) -> Cow<'a, str> {
     charset_in(content_type).or_else(|| charset_in(&start)).unwrap_or(UTF_8).decode(body).0
 }
 
-/// Returns the first value of each wanted tag in the page's head that is not blank.
+/// Returns the first non-blank value of each wanted tag in the page's head.
 fn find_tags(html: &str) -> BTreeMap<&'static str, String> {
     let mut emitter = DefaultEmitter::default();
-    // Otherwise the content of a script would be read as tags.
+    // Without this setting, the tokenizer would parse the content of a script as tags.
     emitter.naively_switch_states(true);
     let mut tags = BTreeMap::new();
     let mut is_in_title = false;
@@ -93,7 +95,8 @@ fn meta_value(tag: &StartTag<()>) -> Option<(&'static str, Cow<'_, str>)> {
     wanted.find(|wanted| wanted.eq_ignore_ascii_case(&name)).zip(attribute("content"))
 }
 
-/// Makes one line of `text` that a message may carry. It ends before a character that is too long to display.
+/// Turns `text` into a single line that is valid in a message's link preview. The line is cut off
+/// at the length limit, or before a grapheme that is too long to display.
 fn shorten(text: &str) -> String {
     let mut line = String::new();
     for grapheme in text.graphemes(true) {

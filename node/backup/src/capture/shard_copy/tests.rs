@@ -258,7 +258,8 @@ async fn backup_reads_and_writes_what_changed_at_any_size() {
         let mut node = Fixture::new(conversations);
         let [read, written] = node.backup_cost().await;
         assert!(written < node.row_bytes(), "{written}");
-        // What was written is read back.
+        // The backup also reads back what it has written, so subtract that to get the bytes that it
+        // read from the tables.
         assert!(
             (node.row_bytes() / 2..node.row_bytes() * 11 / 10).contains(&(read - written)),
             "{read}"
@@ -358,7 +359,8 @@ async fn failure_at_any_write_leaves_the_previous_backup_and_allows_the_next() {
         node.put(message(1, 1), "secret");
         let first = node.back_up().await;
         let first_rows = node.rows.clone();
-        // A split, an erasure, and enough rows for a compaction.
+        // Make the next backup handle a split, an erasure, and enough new rows to cause a
+        // compaction.
         node.shards = vec![0..2, 2..chat::SLOTS];
         node.delete(message(1, 1));
         node.put_random((20..60).map(|seq| message(0, seq)));
@@ -449,7 +451,8 @@ async fn lost_change_fails_the_checksum() {
     backup.groups[1].shard.as_mut().unwrap().conversations.pop();
     let error = node.restore(&backup).expect_err("a layer is missing").to_string();
     assert!(error.contains("do not match their checksum"), "{error}");
-    // The next merge of the oldest layer notices the loss.
+    // Write enough rows that the next backup merges the oldest layer. It then verifies the
+    // checksum, notices the missing change and copies the whole shard.
     node.repo().publish(&backup).unwrap();
     node.put_random((20..120).map(|seq| message(0, seq)));
     let next = node.back_up().await;

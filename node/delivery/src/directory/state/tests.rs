@@ -12,7 +12,7 @@ struct Cluster {
     nodes: BTreeMap<NodeId, DirectoryState>,
     homes: Vec<NodeId>,
     now: Instant,
-    /// The nodes that no other node hears.
+    /// The nodes that are cut off from all other nodes.
     isolated: BTreeSet<NodeId>,
 }
 
@@ -50,7 +50,8 @@ impl Cluster {
         from == to || !(self.isolated.contains(&from) || self.isolated.contains(&to))
     }
 
-    /// Delivers one update and its response. Returns the number of users in it, if there was one.
+    /// Delivers one update and its response. Returns the number of users in the update, or `None`
+    /// if there was no update to deliver.
     fn exchange(&mut self, from: u64, to: u64) -> Option<usize> {
         let update = self.node(from).next_update(NodeId(to))?;
         let generation = self.node(to).receive(NodeId(from), &update)?;
@@ -58,7 +59,8 @@ impl Cluster {
         Some(update.sessions.len() + update.watches.len() + update.changes.len())
     }
 
-    /// Delivers updates until there are none. Returns how many went from one node to another.
+    /// Delivers updates until none are left. Returns how many of them were sent between different
+    /// nodes.
     fn settle(&mut self) -> usize {
         for id in (1..=NODES).map(NodeId) {
             let heard = Vec::from_iter((1..=NODES).map(|it| self.is_heard(id, NodeId(it))));
@@ -91,7 +93,7 @@ impl Cluster {
         self.node(node).set_connected(user(name), Some(Activity::Foreground));
     }
 
-    /// Returns the latest news that `node` has had of Ben since the last call.
+    /// Returns the latest presence change of Ben that `node` has received since the last call.
     fn news_of_ben(&mut self, node: u64) -> Option<bool> {
         self.settle();
         self.node(node).take_changes().remove(&user("ben"))
@@ -235,7 +237,8 @@ enum Step {
         peer: u64,
     },
     Restart(u64),
-    /// The homes become this node and the next two. Only some nodes learn of it at once.
+    /// Changes the homes to three consecutive nodes, chosen by `first`. Only nodes 1 to `notified`
+    /// learn of the change immediately.
     Move {
         first: u64,
         notified: u64,
@@ -294,7 +297,8 @@ proptest! {
                 }
                 Step::Close { node, peer } => drop(cluster.node(node).close(NodeId(peer))),
                 Step::Restart(node) => {
-                    // A restart ends the node's connections, with the requests on them.
+                    // A restart closes the node's connections, so the delayed updates to and from
+                    // it are lost.
                     held.retain(|(from, to, _)| *from != node && *to != node);
                     cluster.restart(node);
                 }

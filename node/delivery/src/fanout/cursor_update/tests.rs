@@ -100,7 +100,8 @@ impl TestGroup {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Five members determine the watermarks; all others have read everything.
+    /// Only the first five members take random steps. All other members have read everything, so
+    /// these five determine the watermarks.
     #[test]
     fn cursor_update_reaches_only_members_whose_watermarks_rise(
         large: bool,

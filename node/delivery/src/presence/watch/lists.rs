@@ -1,5 +1,5 @@
-//! The watch lists of a node, with the indexes that make an event cost only as much as the lists
-//! that it concerns. Does no I/O.
+//! Stores the watch lists of a node. The lists are indexed, so that handling an event touches only
+//! the lists that it affects. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,30 +13,34 @@ use tokio::time::Instant;
 use super::{ChangedUsers, PendingUpdates, PresenceUpdate};
 use crate::presence::PresenceStatus;
 
-/// Every list may have this many entries, however many the other lists have. That is more than
-/// the web client needs for a screen of conversations.
+/// The number of entries that every list is guaranteed, however many entries the other lists have.
+/// That is more than the web client needs for a screen of conversations.
 pub(super) const RESERVED_ENTRIES: usize = 16;
-/// All lists of a node together may have this many entries beyond their reserved ones.
+/// The size of the pool that all lists of a node share for entries beyond their reserved ones.
 pub(super) const SHARED_ENTRIES_MAX: usize = 1 << 18;
 /// Maximum number of entries across all lists of one account on this node.
 pub(super) const ACCOUNT_ENTRIES_MAX: usize = 4096;
 /// Maximum number of lists whose contacts are checked at once.
 const CHECKS_PER_ROUND_MAX: usize = 64;
-/// Maximum number of one account's lists among them.
+/// Maximum number of one account's lists whose contacts are checked at once.
 pub(super) const ACCOUNT_CHECKS_PER_ROUND_MAX: usize = 2;
-/// The pause before continuing a check, repeating it, or retrying a read. A user is refused only if
-/// two checks find them to be no contact, because a new member may learn of a conversation before it
-/// is on their conversation list.
+/// The pause before continuing a check, repeating it, or retrying a read.
+///
+/// A user is refused only after two checks have both found that they are not a contact. One check
+/// is not enough, because a new member may learn of a conversation before it appears on their
+/// conversation list.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(400);
-/// How long a user must be gone before they are reported as offline, so that a move to another node
-/// does not show. A connection notices a dead client after 5 s, and the protocol promises 6 s.
+/// How long a user must be disconnected before they are reported as offline. The delay hides a
+/// reconnect to another node.
+///
+/// A connection notices a dead client after 5 s, and the protocol promises a report within 6 s.
 pub(super) const OFFLINE_DELAY: Duration = Duration::from_millis(500);
 
 /// Whether the owner of a list may see a user's presence.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Access {
-    /// Not known yet. If a check has missed the user, this holds the time at which the first such
-    /// check started.
+    /// It is not known yet whether the user is a contact. If a check has already finished without
+    /// finding the user among the contacts, this holds the start time of the first such check.
     Unverified(Option<Instant>),
     Contact,
     NonContact,
@@ -61,23 +65,27 @@ struct WatchList {
     pending: Arc<PendingUpdates>,
     /// When the unverified entries are checked next.
     check_at: Option<Instant>,
-    /// An unfinished check, to continue then.
+    /// An unfinished check, which continues at `check_at`.
     check: Option<Box<ContactCheck>>,
-    /// Changes when the result of a running check must not be used.
+    /// Incremented to invalidate a running check. The result of a check that started at an earlier
+    /// version is discarded.
     version: u64,
 }
 
-/// One pass over the owner's conversations that searches for the unverified users of a list.
+/// One pass over the conversations of a list's owner, which finds out whether the unverified users
+/// on the list are the owner's contacts.
 pub(super) struct ContactCheck {
     pub(super) search: ContactSearch,
     started_at: Instant,
-    /// The users whom an earlier check did not find, and whom this one may therefore refuse.
+    /// The users that an earlier check did not find. If this check does not find them either, it
+    /// may refuse them.
     pub(super) missed_before: Vec<UserId>,
-    /// Whether read barriers succeeded before the pass started. `None` until they were tried.
+    /// Whether the read barriers before the pass succeeded, in which case the pass reads up-to-date
+    /// state. `None` until the barriers have been tried.
     pub(super) has_caught_up: Option<bool>,
 }
 
-/// A [`ContactCheck`] that is taken out of its list while it reads.
+/// A [`ContactCheck`] that has been taken out of its list while it reads from the shards.
 pub(super) struct RunningCheck {
     list: u64,
     version: u64,
@@ -89,8 +97,8 @@ pub(super) struct RunningCheck {
 #[derive(Default)]
 struct WatchedUser {
     lists: Vec<u64>,
-    /// Whether the directory was asked about the user. That waits until they are found to be a
-    /// contact, so that invented names cost other nodes nothing.
+    /// Whether the directory was asked to watch the user. It is asked only once the user is
+    /// confirmed to be a contact, so that made-up user ids cause no work on other nodes.
     is_requested: bool,
     /// `None` until the directory has answered and, if the user is offline, `lastSeen` was read.
     status: Option<PresenceStatus>,
@@ -106,7 +114,8 @@ pub(super) struct WatchLists {
     last_id: u64,
     /// The lists in the order of their `check_at`.
     check_queue: BTreeSet<(Instant, u64)>,
-    /// The users in the order of their `offline_at`. May have outdated items.
+    /// The users in the order of their `offline_at`. Some items may be outdated and no longer match
+    /// the user's `offline_at`.
     offline_queue: BTreeSet<(Instant, UserId)>,
     /// The users who are offline, and whose last-seen time must be read before they are reported.
     without_last_seen: BTreeSet<UserId>,
@@ -118,7 +127,8 @@ pub(super) struct WatchLists {
 }
 
 impl WatchList {
-    /// Tells the connection the `status` of `user`, if it may know and does not yet.
+    /// Reports the `status` of `user` to the connection, if the connection is allowed to see it and
+    /// has not received it yet.
     fn report(&mut self, user: &UserId, status: PresenceStatus) {
         let news = Reported::Online(status.online);
         if let Some(entry) = self.entries.get_mut(user)
@@ -143,8 +153,8 @@ impl WatchList {
         ContactCheck { search, started_at: now, missed_before, has_caught_up: None }
     }
 
-    /// Records that a complete `check` did not find `user` to be a contact. Refuses them only if an
-    /// earlier check agreed and this one read fresh state.
+    /// Records that a complete `check` did not find `user` to be a contact. Refuses the user only
+    /// if an earlier check had the same result and this check read up-to-date state.
     fn record_non_contact(&mut self, user: &UserId, check: &ContactCheck) {
         let Some(entry) = self.entries.get_mut(user) else { return };
         let Access::Unverified(missed_at) = &mut entry.access else { return };
@@ -234,7 +244,8 @@ impl WatchLists {
         }
     }
 
-    /// Removes and returns up to `limit` users that the directory must start or stop watching.
+    /// Removes and returns up to `limit` users, each with whether the directory must start (`true`)
+    /// or stop (`false`) watching them.
     pub(super) fn take_added_or_removed(&mut self, limit: usize) -> Vec<(UserId, bool)> {
         let users = std::iter::from_fn(|| self.added_or_removed.pop_first()).take(limit);
         let is_requested = |user: &UserId| self.by_user.get(user).is_some_and(|it| it.is_requested);
@@ -252,8 +263,10 @@ impl WatchLists {
         }
     }
 
-    /// Gives each entry whose user or owner is among `changed` the access that `update` returns, if
-    /// any, and then schedules a check of its list. `update` also gets the list.
+    /// Calls `update` for each entry whose watched user or list owner is in `changed`, with the
+    /// entry's list and its current access.
+    ///
+    /// If `update` returns a new access, stores it in the entry and schedules a check of the list.
     fn recheck(
         &mut self,
         changed: &ChangedUsers,
@@ -285,11 +298,13 @@ impl WatchLists {
         }
     }
 
-    /// Marks contacts as unverified again if they or their watcher may have lost a contact.
+    /// Marks a verified contact as unverified again if `lost` includes that user or the list's
+    /// owner, because the two may no longer be contacts.
     pub(super) fn invalidate_contacts(&mut self, lost: &ChangedUsers) {
         self.recheck(lost, |list, access| match access {
             Access::Contact => Some(Access::Unverified(None)),
-            // A check in progress may have read the membership that has just ended.
+            // A check in progress may have read the membership before it ended, and would then
+            // wrongly confirm the contact. Discard that check.
             Access::Unverified(_) => {
                 list.version += 1;
                 list.check = None;
@@ -299,12 +314,13 @@ impl WatchLists {
         });
     }
 
-    /// Checks refused users again if they or their watcher may have gained a contact. No check may
-    /// be running.
+    /// Schedules a new check of a refused user if `gained` includes that user or the list's owner,
+    /// because the two may have become contacts. Must not be called while a check is running.
     pub(super) fn retry_refused(&mut self, gained: &ChangedUsers) {
         self.recheck(gained, |list, access| match access {
             Access::NonContact => Some(Access::Unverified(None)),
-            // An unfinished check may have missed the change, so its result must not be final.
+            // The list's unfinished check may have missed the new contact. Forget the earlier miss,
+            // so that this check alone cannot refuse the user.
             Access::Unverified(Some(_)) if list.check.is_some() => Some(Access::Unverified(None)),
             Access::Unverified(_) | Access::Contact => None,
         });
@@ -314,7 +330,8 @@ impl WatchLists {
         self.check_queue.first().map(|(at, _)| *at)
     }
 
-    /// Takes the checks that have been due for longest, with a limit per account.
+    /// Takes the checks that are due, oldest first. Only a limited number of them may belong to the
+    /// same account.
     pub(super) fn take_due_checks(&mut self, now: Instant) -> Vec<RunningCheck> {
         let mut checks: Vec<RunningCheck> = Vec::new();
         let mut taken = Vec::new();
@@ -339,7 +356,8 @@ impl WatchLists {
         checks
     }
 
-    /// Records the `contacts` that a step of a check has found, or that it has failed.
+    /// Records the result of one step of a check. `contacts` has the contacts that the step found,
+    /// or is `None` if the step failed.
     pub(super) fn finish_check(
         &mut self,
         running: RunningCheck,
@@ -347,7 +365,8 @@ impl WatchLists {
         now: Timestamp,
     ) {
         let RunningCheck { list: id, version, check, .. } = running;
-        // Whatever changed the version has scheduled another check.
+        // Discard the result if the list's version has changed. The code that changed it has
+        // already scheduled another check.
         let Some(list) = self.by_id.get_mut(&id).filter(|it| it.version == version) else { return };
         if let Some(contacts) = contacts {
             for user in contacts {
@@ -371,7 +390,7 @@ impl WatchLists {
         }
     }
 
-    /// Records what the directory says about `user` at the wall time `now`.
+    /// Records the presence change that the directory reported for `user`. `now` is the wall time.
     pub(super) fn handle_change(&mut self, user: UserId, is_online: bool, now: Timestamp) {
         let Some(watched) = self.by_user.get_mut(&user).filter(|it| it.is_requested) else {
             return;
@@ -397,7 +416,7 @@ impl WatchLists {
         self.offline_queue.first().map(|(at, _)| *at)
     }
 
-    /// Reports the users as offline who have stayed away for [`OFFLINE_DELAY`].
+    /// Reports as offline the users who have been disconnected for [`OFFLINE_DELAY`].
     pub(super) fn report_departures(&mut self, now: Instant) {
         while self.next_offline_at().is_some_and(|at| at <= now) {
             let Some((at, user)) = self.offline_queue.pop_first() else { break };

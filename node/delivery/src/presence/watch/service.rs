@@ -22,15 +22,19 @@ use super::WatchRegistry;
 use super::lists::{RETRY_INTERVAL, RunningCheck};
 use crate::directory::Directory;
 
-/// The pause before a round of contact checks. Lists that are set during it share the round.
+/// The pause before a round of contact checks. All lists that are set during the pause are checked
+/// in the same round.
 pub(super) const ROUND_DELAY: Duration = Duration::from_millis(20);
-/// Membership rows that a round reads for one list; a longer check continues in a later round.
+/// Maximum number of membership rows that a round reads for one list. A check that needs more
+/// continues in a later round.
 pub(super) const ROWS_PER_ROUND: usize = 2048;
-/// Most users that are handled while a lock is held, or whose last-seen times are read together.
+/// Maximum number of users that are handled while a lock is held, or whose last-seen times are read
+/// in one batch.
 const BATCH_USERS_MAX: usize = 4096;
-/// Maximum number of direct-conversation slots to catch up on before a non-contact is refused.
+/// Maximum number of read barriers on the slots of direct conversations that a check waits for
+/// before it refuses users as non-contacts.
 const CATCH_UP_SLOTS_MAX: usize = 64;
-/// Timeout for catching up on those slots.
+/// Timeout for those read barriers.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
 /// Timeout for reading the last-seen times of one shard.
 const LAST_SEEN_TIMEOUT: Duration = Duration::from_millis(800);
@@ -73,8 +77,10 @@ pub struct WatchService {
 }
 
 impl WatchService {
-    /// Serves the lists. Never returns. The parts run side by side, so that a shard that is slow to
-    /// read does not delay the news that somebody has come or gone.
+    /// Serves the lists. Never returns.
+    ///
+    /// The service's loops run concurrently, so that a slow read from one shard does not delay
+    /// reports of users going online or offline.
     pub async fn run(self) {
         let may_lack_last_seen = Notify::new();
         join!(
@@ -127,7 +133,8 @@ impl WatchService {
         }
     }
 
-    /// Returns whether the shard of `users` could be read in time.
+    /// Reads the last-seen times of `users`, who are all in the same shard. Returns whether the
+    /// shard could be read in time.
     async fn read_last_seen_in_shard(&self, users: Vec<UserId>) -> bool {
         let read = read_keys(&self.shards, Recency::Monotonic, &ReadLastSeen {}, &users);
         let times = timeout(LAST_SEEN_TIMEOUT, read).await.ok().and_then(Result::ok);
@@ -153,8 +160,10 @@ impl WatchService {
         }
     }
 
-    /// Advances the check of which users on a watch list are contacts. Those who depend on a shard
-    /// that cannot be read stay unverified, and a later round checks them again.
+    /// Runs one step of the check that finds out which users on a watch list are contacts.
+    ///
+    /// If the answer for a user depends on a shard that cannot be read, the user stays unverified
+    /// and a later round checks them again.
     async fn advance_check(&self, mut running: RunningCheck) {
         let RunningCheck { owner, check, .. } = &mut running;
         if check.has_caught_up.is_none() {
@@ -171,8 +180,8 @@ impl WatchService {
         self.watches.0.watched_changed.notify_one();
     }
 
-    /// Catches up on the slots whose writes could make `non_contacts` contacts of `owner`. Returns
-    /// whether that succeeded in time.
+    /// Waits for read barriers on the slots in which a recent write could have made one of
+    /// `non_contacts` a contact of `owner`. Returns whether that succeeded in time.
     async fn catch_up(&self, owner: &UserId, non_contacts: &[UserId]) -> bool {
         let direct = non_contacts.iter().map(|user| ConversationId::direct(owner, user).slot());
         let slots: BTreeSet<u16> = direct.take(CATCH_UP_SLOTS_MAX).chain([owner.slot()]).collect();

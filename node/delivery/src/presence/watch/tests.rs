@@ -55,7 +55,7 @@ impl Fixture {
         fixture
     }
 
-    /// Starts the service with `shards`, in place of the one that runs.
+    /// Replaces the running service with a new one that reads from `shards`.
     fn serve_from(&mut self, shards: Shards) {
         let service = WatchService {
             watches: self.watches.clone(),
@@ -293,7 +293,8 @@ async fn a_round_does_bounded_work_for_an_account_with_many_groups_and_lists() {
     assert_eq!(results, [status("carol", false)]);
 }
 
-/// Sets a list of `users` for a new connection of `owner`. Returns it with its refusals.
+/// Sets a watch list of `users` for a new connection of `owner`. Returns the list's handle and the
+/// refusals that it received.
 fn watch(
     watches: &WatchRegistry,
     owner: &str,

@@ -75,7 +75,8 @@ pub(crate) struct Section {
     pub(crate) metrics: &'static [Metric],
 }
 
-/// All sections: first along the path of a message, then the node and its process.
+/// All sections. The first ones follow the path of a message through the system, and the rest cover
+/// the node and its process.
 pub(crate) const SECTIONS: &[Section] = &[
     Section { title: "Connections and requests", metrics: CONNECTIONS },
     Section { title: "Sessions and delivery", metrics: SESSIONS },

@@ -58,7 +58,8 @@ fn parse_macro_calls(text: &str) -> Vec<MacroCall> {
     found
 }
 
-/// Returns `text` up to the parenthesis that closes one opened just before it.
+/// Given the `text` that follows an opening parenthesis, returns the part before the matching
+/// closing parenthesis.
 fn until_closing_paren(text: &str) -> &str {
     let mut depth = 1;
     let end = text.find(|c| {

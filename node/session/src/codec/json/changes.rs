@@ -1,5 +1,5 @@
-//! JSON encoding of changes: `{"connection_id","changes":[…]}`. Each operation is decided
-//! separately, so each gets its own response frame.
+//! The JSON encoding of changes: `{"connection_id","changes":[…]}`. Each operation succeeds or
+//! fails separately, so each gets its own response frame.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
-//! The messages that a JSON connection has just sent and received.
+//! Remembers the messages that a JSON connection has recently sent and received.
 //!
-//! A status update concerns only the user's own messages, and usually the latest. With this record
-//! the connection needs no row to see that none of them is affected, or to report those of a direct
-//! conversation. The status of a group's message has counts, which only the shard knows.
+//! A status update concerns only the user's own messages, and usually the latest ones. With this
+//! record, the connection can tell without reading the shard that an update affects none of the
+//! user's messages. In a direct conversation, it can also report the affected messages without a
+//! read. In a group it cannot, because the status includes counts that only the shard knows.
 
 use std::collections::VecDeque;
 
@@ -10,28 +11,29 @@ use chat::{ConversationId, MessageId, OrderNumber, Seq, Timestamp};
 use proto::DeliveryStatus;
 use shard::read::history::SeqRanges;
 
-/// Most conversations remembered.
+/// Maximum number of conversations that are remembered.
 const CONVERSATIONS_MAX: usize = 16;
-/// Most own messages remembered in each.
+/// Maximum number of the user's own messages that are remembered in each conversation.
 const OWN_MESSAGES_MAX: usize = 32;
 
-/// What a status item says about one of the user's messages.
+/// One of the user's own messages, with the fields that a status update reports about it.
 pub(super) struct OwnMessage {
     pub(super) seq: Seq,
     pub(super) message_id: MessageId,
     pub(super) order: OrderNumber,
     pub(super) at: Timestamp,
-    /// The furthest status that the client has been sent. It may be ahead of the session's watermarks.
+    /// The most advanced status that the client has been sent for this message. It may be ahead of
+    /// the session's receipt watermarks.
     pub(super) status: DeliveryStatus,
 }
 
 /// Consecutive messages of one conversation.
 struct Run {
     conversation: ConversationId,
-    /// The seq before the first.
+    /// The seq just before the run's first message.
     after: Seq,
     last: Seq,
-    /// Those that the user has sent, in order.
+    /// The run's messages that the user has sent, in order.
     own: VecDeque<OwnMessage>,
 }
 
@@ -40,13 +42,15 @@ struct Run {
 pub(super) struct RecentMessages(Vec<Run>);
 
 impl RecentMessages {
-    /// Records a message; `own` if the user has sent it. One that is out of order starts a new run.
+    /// Records a message. `own` is set if the user sent it. A message that is out of order starts a
+    /// new run.
     pub(super) fn add(&mut self, conversation: ConversationId, seq: Seq, own: Option<OwnMessage>) {
         let run = self.take(conversation).filter(|run| run.last.next() == seq);
         let after = Seq(seq.0.saturating_sub(1));
         let mut run = run.unwrap_or(Run { conversation, after, last: seq, own: VecDeque::new() });
         run.last = seq;
-        // A message that has been read gets no further update.
+        // Drop the oldest own messages from the run if they have been read, because they get no
+        // further status updates. Also drop one if the run is full.
         while let Some(first) = run.own.front()
             && (first.status.read || run.own.len() == OWN_MESSAGES_MAX)
         {
@@ -71,7 +75,8 @@ impl RecentMessages {
         Some(self.0.remove(index))
     }
 
-    /// Returns the user's own among `seqs`, or `None` unless all of them are remembered.
+    /// Returns the user's own messages among `seqs`, or `None` unless every message in `seqs` is
+    /// remembered.
     pub(super) fn own_among(
         &mut self,
         conversation: ConversationId,

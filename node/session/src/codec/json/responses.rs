@@ -10,8 +10,10 @@ use tokio::time::Instant;
 
 use crate::protocol::SendAck;
 
-/// How long the first response of a frame waits for the others. The items of a frame usually
-/// complete together, but they may belong to different shards, one of which may have no leader.
+/// How long the first ready response of a frame waits for the frame's other responses.
+///
+/// The items of a frame usually complete together. But they may belong to different shards, and a
+/// shard without a leader must not hold up the others' responses.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The fields of a request that its response echoes.
@@ -26,8 +28,8 @@ pub(super) enum PendingItem {
 pub(super) struct ReadyResponse {
     pub(super) request: PendingItem,
     pub(super) result: Result<(CanonicalId, SendAck), Problem>,
-    /// Other members received the message in the meantime. Its status must be read from the
-    /// replica, so that it does not move back.
+    /// Whether other members received the message while the response was pending. If so, its status
+    /// must be read from the replica, so that the client does not see the status move backwards.
     pub(super) status_changed: bool,
 }
 
@@ -37,12 +39,13 @@ struct RequestFrame {
     ready: BTreeMap<u64, ReadyResponse>,
     /// When the oldest unsent response became ready.
     since: Option<Instant>,
-    /// How far other members have progressed in each conversation since the frame arrived.
+    /// For each conversation, the highest seq that other members have received or read since the
+    /// frame arrived.
     progress: BTreeMap<ConversationId, Seq>,
 }
 
 impl RequestFrame {
-    /// Whether other members reached this message while its response was pending.
+    /// Returns whether other members received or read this message while its response was pending.
     fn is_status_outdated(&self, ready: &ReadyResponse) -> bool {
         let Ok((id, _)) = &ready.result else { return false };
         self.progress.get(&id.conversation).is_some_and(|up_to| id.seq <= *up_to)
@@ -108,8 +111,8 @@ impl ResponseBatcher {
         frame.since.get_or_insert(now);
     }
 
-    /// Records, for all pending responses, that other members have reached `up_to` in a
-    /// conversation.
+    /// Records, for all pending responses, that other members have received or read a conversation
+    /// up to `up_to`.
     pub(super) fn record_progress(&mut self, conversation: ConversationId, up_to: Seq) {
         for frame in self.frames.values_mut() {
             let before = frame.progress.entry(conversation).or_default();

@@ -1,9 +1,10 @@
 //! Sends JSON status updates: one item for each of the user's messages whose delivery status
 //! changed.
 //!
-//! One cursor move can cover a whole history, so the queue holds seq ranges instead of messages.
-//! Each loop iteration reads a few messages from them, and the connection handles its other input
-//! and output in between. Updates to a message that is still queued are merged and sent once.
+//! A single cursor move can change the status of a conversation's whole history, so the queue holds
+//! seq ranges instead of messages. Each iteration of the driver's loop reads a few messages from
+//! those ranges, and the connection handles its other input and output in between. If a message
+//! gets several updates while it is still queued, they are merged and sent once.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -19,15 +20,16 @@ use crate::codec::FrameBuffer;
 use crate::protocol::StatusUpdate;
 use crate::reads::OwnMessages;
 
-/// Messages, from any sender, read per iteration. Bounds both memory use and the time for which the
-/// connection does nothing else.
+/// Maximum number of messages that are read per loop iteration, including those of other senders.
+/// It bounds both the memory use and the time for which the connection does nothing else.
 pub(crate) const READS_PER_ITERATION: usize = 64;
 
 /// Status updates that have not been sent yet. Bounded by the number of the user's conversations.
 #[derive(Debug, Default)]
 pub(super) struct StatusQueue {
     pending: BTreeMap<ConversationId, StatusUpdate>,
-    /// The keys of `pending`, in round-robin order, except those whose shard is unavailable.
+    /// The conversations in `pending`, in the round-robin order in which they are served.
+    /// Conversations whose shard is unavailable are left out.
     order: VecDeque<ConversationId>,
 }
 
@@ -60,7 +62,8 @@ impl StatusQueue {
 }
 
 impl JsonCodec {
-    /// Queues a status update, and records it for the responses that are still pending.
+    /// Queues a status update. Also notes it on the responses that are still pending, so that they
+    /// do not later report an older status.
     pub(super) fn queue_status(&mut self, update: StatusUpdate) {
         if let Some((_, up_to)) = update.affected.newest() {
             self.responses.record_progress(update.conversation, up_to);
@@ -72,13 +75,16 @@ impl JsonCodec {
         !self.status_queue.order.is_empty() || !self.awaiting_status.is_empty()
     }
 
-    /// Removes the next update, for the driver to read its newest affected messages.
+    /// Removes and returns the next update. The driver then reads the newest of the messages that
+    /// it affects.
     pub(crate) fn pop_status(&mut self) -> Option<StatusUpdate> {
         self.status_queue.pop()
     }
 
-    /// Encodes all of `update` from the connection's [recent](super::recent) messages. Returns `false`,
-    /// and encodes nothing, if they do not suffice.
+    /// Tries to encode all of `update` from the connection's [recent](super::recent) messages,
+    /// without reading the shard.
+    ///
+    /// Returns `false`, and encodes nothing, if those messages are not enough to cover the update.
     pub(crate) fn encode_recent_status(
         &mut self,
         update: &StatusUpdate,
@@ -110,7 +116,8 @@ impl JsonCodec {
         true
     }
 
-    /// Keeps an update whose shard is unavailable until [`JsonCodec::retry_statuses`].
+    /// Sets aside an update whose shard is unavailable. It is queued again by
+    /// [`JsonCodec::retry_statuses`].
     pub(crate) fn postpone_status(&mut self, update: StatusUpdate) {
         self.status_queue.pending.insert(update.conversation, update);
     }
@@ -119,7 +126,8 @@ impl JsonCodec {
         self.status_queue.order = self.status_queue.pending.keys().copied().collect();
     }
 
-    /// Encodes an item for each of the user's `messages`, and queues what remains of `update`.
+    /// Encodes a status item for each of `messages` that the user has sent, and queues the part of
+    /// `update` that is not covered yet.
     pub(crate) fn encode_status(
         &mut self,
         mut update: StatusUpdate,
@@ -162,7 +170,8 @@ impl JsonCodec {
     }
 }
 
-/// Raises the `status` of message `seq` to what `update` says.
+/// Advances `status`, the status of message `seq`, to delivered or read if `update` shows that the
+/// message has got that far.
 fn raise_status(status: &mut DeliveryStatus, seq: Seq, update: &StatusUpdate) {
     status.delivered |= seq <= update.watermarks.delivered;
     status.read |= seq <= update.watermarks.read && !update.unreadable.contains(seq);

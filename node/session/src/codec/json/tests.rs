@@ -141,7 +141,8 @@ async fn message_round_trip_matches_specification() {
     let status = sender.next_items().await.remove(0);
     assert_eq!((&status["delivered"], &status["read"]), (&json!(true), &json!(true)));
 
-    // A retry is a duplicate, and its status does not move back.
+    // A retry is answered as a duplicate, and its response must not report an earlier status than
+    // the client has already seen.
     sender.send_items(json!([to_bob("m1")])).await;
     let retry = sender.next_items().await.remove(0);
     assert_eq!((&retry["sequence"], &retry["read"]), (&json!(1), &json!(true)));
@@ -332,7 +333,8 @@ async fn retry_on_new_connection_gets_current_status() {
     assert_eq!(retry["read"], true);
 }
 
-/// Found by the fault suite: a paused node got a burst of messages, and then their retries.
+/// A regression test for a bug that the fault suite found: a paused node received a burst of
+/// messages, followed by their retries.
 #[tokio::test(start_paused = true)]
 async fn status_that_is_read_for_a_retry_holds_for_earlier_acknowledgements() {
     use crate::protocol::{ClientRequest, SendAck, SessionOutput};
@@ -370,7 +372,8 @@ async fn status_that_is_read_for_a_retry_holds_for_earlier_acknowledgements() {
         );
     }
     codec.flush(now, &mut out);
-    // The confirmation is applied between the reads for the two retries.
+    // Simulate a delivery confirmation that is applied between the status reads for the two
+    // retries, so that only the read for message 3 sees it.
     let read = |(id, known): (chat::CanonicalId, proto::DeliveryStatus)| {
         let status = proto::DeliveryStatus { delivered: id.seq.0 == 3, ..known };
         ((id.conversation, id.seq), Ok(status))
@@ -442,7 +445,8 @@ async fn missed_messages_come_first_in_catch_up_format() {
 #[tokio::test(start_paused = true)]
 async fn catch_up_frames_of_edited_messages_fit_frame_limit() {
     let (fake, context, alice, bob) = setup();
-    // Control characters expand the most in JSON, and the messages were short before the edit.
+    // This is the worst case for the frame size: control characters expand the most in JSON, and
+    // the messages were short until the edit.
     let longest = "\u{1}".repeat(TEXT_BYTES_MAX);
     let texts = ["a1", "a2", "a3", "a4"];
     for text in texts {
@@ -470,8 +474,8 @@ async fn catch_up_frames_of_edited_messages_fit_frame_limit() {
 #[tokio::test(start_paused = true)]
 async fn catch_up_frames_are_small_enough_for_slow_readers() {
     const MANY: usize = 4000;
-    /// Three seconds on the slowest supported connection. A reader that is silent for five is
-    /// considered dead.
+    /// A frame of this size takes three seconds on the slowest supported connection. A reader that
+    /// is silent for five seconds is considered dead.
     const FRAME_BYTES_LIMIT: usize = 19 << 10;
     let (fake, context, alice, bob) = setup();
     for number in 1..=MANY {
@@ -502,7 +506,8 @@ async fn catch_up_skips_the_devices_own_messages() {
     ] {
         fake.send_direct(from, to, text);
     }
-    // All messages have the same timestamp, so the clock cannot tell which preceded the connection.
+    // All messages have the same timestamp, so the node cannot use timestamps to tell which of them
+    // were sent before the connection opened.
     let mut conn = JsonClient::connect(&context, &alice).await;
     let frame = conn.next_frame().await;
     let missed = frame["messages"][0]["payload"].as_array().expect("a list");
@@ -513,7 +518,8 @@ async fn catch_up_skips_the_devices_own_messages() {
     assert_eq!(conn.next_items().await[0]["messageText"], "a7");
     drop(conn);
 
-    // The device has confirmed all messages from others, and its own later ones are not sent again.
+    // The device now confirms all messages that others have sent. Its own later messages are
+    // unconfirmed, but must not be sent to it again.
     let user = alice.user.clone();
     let device = alice.device;
     let confirm = Command::Confirm {
@@ -664,8 +670,8 @@ fn send_many(fake: &FakeCluster, alice: &Identity, count: u64) {
     mark_read(fake, alice, count);
 }
 
-/// Reads items until `count` distinct messages were reported as read. Any other item is passed to
-/// `other`, with the number of statuses received before it.
+/// Reads items until `count` distinct messages have been reported as read. Every other item is
+/// passed to `other`, together with the number of status items that were received before it.
 async fn expect_read_statuses(
     conn: &mut JsonClient,
     count: usize,
@@ -777,7 +783,7 @@ async fn statuses_of_dropped_hints_are_sent_exactly_once() {
     let many = HINTS_MAX as u64 + 200;
     send_many(&fake, &alice, many);
     let mut sender = JsonClient::connect(&context, &alice).await;
-    // The session task does not run in between, so its mailbox overflows.
+    // The session task gets no chance to run between these confirmations, so its mailbox overflows.
     (1..=many).for_each(|seq| mark_read(&fake, &bob, seq));
     expect_read_statuses(&mut sender, HINTS_MAX + 200, |item, _| {
         panic!("expected only statuses: {item}")
@@ -964,7 +970,8 @@ async fn status_of_a_recent_message_is_reported_without_reading_rows() {
                 expected
             );
         }
-        // The first status of each conversation reads its watermarks.
+        // Only the first status update of each conversation reads rows, to get the conversation's
+        // watermarks.
         assert_eq!(fake.tables.take_rows_read() == 0, seq > 1, "message {seq}");
     }
 }

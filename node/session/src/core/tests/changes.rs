@@ -47,7 +47,7 @@ impl Script {
     }
 }
 
-/// A session whose device has all messages, and the changes before `next`.
+/// Returns a session whose device has all messages, but lacks the changes from `next` to `last`.
 fn missing_changes(next: u64, last: u64) -> Script {
     let mut script = Script::authenticated();
     let next_change = ChangeNumber(next);
@@ -148,7 +148,8 @@ fn change_waits_for_preceding_messages() {
     script.expect_stored(&[3, 4], false);
     script.answer_read_changes(0, &[change(1, 3, 3)]);
     script.expect_changes(&[1]);
-    // The replica already has more than the hints announced.
+    // When the session reads the changes, the replica already has more than the hints have
+    // announced.
     script.session.handle_hint(change_hint(change(3, 4, 1)));
     script.answer_read_changes(1, &[change(2, 4, 1), change(3, 5, 5)]);
     script.expect_changes(&[2]);

@@ -1,5 +1,5 @@
-//! The cursor in the responses to confirmations never decreases, whichever of the leader and the
-//! local replica is ahead.
+//! Tests that the cursor in the responses to confirmations never decreases, whether the leader is
+//! ahead of the local replica or behind it.
 
 use super::*;
 
@@ -94,12 +94,14 @@ async fn untracked_conversation_keeps_its_cursor_but_asks_the_shard() {
     script.confirm_at_leader(3, marks(5, 3));
     script.confirm(0, DELIVERED);
     assert_eq!(script.expect_cursor(), marks(5, 3));
-    // The user may have left since, which only the shard knows.
+    // This confirmation must go to the shard. The user may have left the channel in the meantime,
+    // and only the shard would know.
     script.confirm(2, READ);
     script.expect_proposal();
 }
 
-/// A channel does not store how far it was delivered.
+/// A channel does not store how far its posts were delivered, so the connection itself must
+/// remember the delivered cursor.
 #[tokio::test]
 async fn earlier_confirmation_in_a_channel_does_not_lower_the_cursor() {
     let mut script = Script::open(&[]);

@@ -14,7 +14,8 @@ async fn a_resumed_session_sees_no_gap_and_no_repeat() {
     let mut script = Script::open(&[(3, 6)]);
     script.answer_read(2, &[from_bob(3), from_bob(4)]);
     script.expect_stored(&[3, 4], true);
-    // Stored during catch-up: its hint arrives early, but it is delivered after the older messages.
+    // Message 7 is stored during the catch-up. Its hint arrives early, but the message is delivered
+    // only after the older ones.
     script.session.handle_hint(hint(from_bob(7)));
     script.answer_read(4, &[from_bob(5), from_bob(6), from_bob(7)]);
     script.expect_stored(&[5, 6, 7], true);
@@ -41,7 +42,7 @@ async fn only_own_messages_from_before_connecting_are_skipped() {
 #[tokio::test]
 async fn own_old_messages_are_skipped_in_a_shard_that_was_unavailable_at_connect() {
     let mut script = Script::authenticated();
-    // The time of a message is its seq.
+    // In these tests, a message's timestamp equals its seq.
     script.session.record_unreadable(&all_slots(), Timestamp(6));
     script.session.handle_positions(Vec::new(), &all_slots());
     assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
@@ -209,7 +210,8 @@ async fn rejoined_member_continues_from_first_visible_message() {
     script.session.handle_position(conversation(), Some(rejoined));
     script.answer_read(7, &[from_bob(8)]);
     script.expect_stored(&[8], false);
-    // The position may be stale, in which case the page starts at a later seq.
+    // The session's position may be stale. The page then starts at a later seq than the session
+    // expects, here 11 instead of 9.
     script.session.handle_hint(hint(from_bob(12)));
     script.answer_read(8, &[from_bob(11), from_bob(12)]);
     script.expect_stored(&[11, 12], false);
@@ -353,7 +355,8 @@ async fn lagging_node_sends_no_status_until_caught_up() {
     let mut script = Script::authenticated();
     script.session.handle_positions(vec![(conversation(), position_at(2, 1))], &BTreeSet::new());
     assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
-    // This replica may be behind the status that another node sent on the previous connection.
+    // No status may be sent before a read barrier. This replica may lag, and another node may have
+    // sent a later status on the client's previous connection.
     script.session.handle_watermarks(conversation(), &read_watermarks());
     let action = script.session.poll_action();
     let slot = conversation().slot();
@@ -388,8 +391,8 @@ async fn own_message_with_inline_status_waits_for_fresh_replica() {
     script.answer_read(5, &[from_phone(6), from_bob(7), from_bob(8)]);
     script.expect_stored(&[6, 7, 8], true);
     assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
-    // A hint shows the message as undelivered, which may be outdated by the time it arrives, so the
-    // replica is read instead.
+    // A hint always shows its message as undelivered, which may be outdated by the time that the
+    // hint arrives. So the session reads the message from the replica instead.
     script.session.handle_hint(hint(from_phone(9)));
     script.answer_read(8, &[from_phone(9)]);
     script.expect_stored(&[9], false);
@@ -400,8 +403,9 @@ async fn own_message_with_inline_status_waits_for_fresh_replica() {
 async fn stale_hint_does_not_move_status_backward() {
     let mut script = Script::open(&[(4, 3)]);
     assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
-    // Bob has read all three messages. Another node may have reported that, so this connection must
-    // not report less. The hint for the first message was queued while this node lagged.
+    // Bob has read all three messages. Another node may already have reported that, so this
+    // connection must not report less. The hint below covers only the first message, because it was
+    // queued while this node was lagging.
     script.session.handle_hint(read_by_bob());
     script.answer_watermarks(&watermarks_after(3));
     match script.next_output() {

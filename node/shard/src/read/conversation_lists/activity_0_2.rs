@@ -1,9 +1,13 @@
-//! Reads long lists as version 0.2 did, until no conversation relies on that any more (decision 0096).
+//! Compatibility with the way that version 0.2 read long conversation lists. It is used until no
+//! conversation relies on it any more (decision 0096).
 //!
-//! Below feature level 3, a changed conversation is only marked as *active*, and wakes no list entry. A
-//! request for a long list must therefore ask every shard for the user's active conversations first.
-//! Once the level has risen, [`finish_upgrade`] has each of them wake its members' entries instead. When
-//! a node finds no active conversation in any shard, it stops asking.
+//! Below feature level 3, a conversation that changes is only marked as *active*. It does not wake
+//! its members' list entries. A request for a long list must therefore first ask every shard for
+//! the user's active conversations.
+//!
+//! Once the feature level has risen, [`finish_upgrade`] makes each active conversation wake its
+//! members' entries instead. When a node finds no active conversation in any shard, it stops asking
+//! the shards.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -19,22 +23,30 @@ use super::live::query_within;
 use crate::meta::cluster_view::ClusterView;
 use crate::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 
-/// About how many entries one shard wakes concurrently. Between the end of a conversation's mark and the
-/// wake of an entry, the list shows the entry's old summary. This keeps that time as short as a commit.
+/// Roughly how many list entries one shard wakes concurrently.
+///
+/// Between the removal of a conversation's active mark and the wake of a member's list entry, the
+/// list shows that entry's outdated summary. With this limit, that period lasts only about one
+/// commit.
 const CONCURRENT_ENTRIES: usize = 256;
 
-/// Does this node's share of replacing the marks of version 0.2 by wakes. Call it regularly: a restore
-/// writes such marks too. It costs nothing once there are none.
+/// In the shards that this node is responsible for, removes the active marks that version 0.2 put
+/// on conversations, and wakes their members' list entries instead.
+///
+/// Call it regularly, because a restore also writes such marks. It costs nothing once there are
+/// none.
 pub async fn finish_upgrade(shards: &Shards, cluster: &ClusterView) {
     let is_due = cluster.level() >= FeatureLevel::THIRD;
     for shard in shards.all_local() {
         let slot = shard.slots().start;
-        // Also on a follower, so that no request has to wait for the index.
+        // Load the index of active conversations on followers too, so that no request has to wait
+        // for it to load.
         let index = match shard.active_index() {
             Err(_) if cluster.placement(slot).len() == 1 => shard.active_index_without_lost_rows(),
             index => index,
         };
-        // A request that needs the index reports the error, and `synod health` reports damage.
+        // The error can be ignored here. A request that needs the index will report it, and
+        // `synod health` reports damaged data.
         let Ok(index) = index else { continue };
         let mut after = None;
         while let page = index.page(after, CONCURRENT_ENTRIES)
@@ -64,7 +76,8 @@ async fn is_none_active(shards: &Shards) -> bool {
     true
 }
 
-/// Returns the slot after the last one of the shard of `slot`, if that has no active conversation.
+/// Checks that the shard of `slot` has no active conversation. If it has none, returns the end of
+/// the shard's slot range (exclusive).
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadNoneActive {
     slot: u16,
@@ -80,7 +93,8 @@ impl Query for ReadNoneActive {
 
     fn run(&self, shard: &LocalShard) -> Result<Option<u16>, QueryError> {
         let is_empty = shard.active_index()?.page(None, 1).is_empty();
-        // The index of a released handle is no longer updated.
+        // Once this shard handle has been released, its index is no longer updated, so an empty
+        // index proves nothing.
         Ok((is_empty && !shard.is_released()).then(|| shard.slots().end))
     }
 }
@@ -88,7 +102,7 @@ impl Query for ReadNoneActive {
 /// A user's active conversations.
 #[derive(Default)]
 pub struct ActiveConversations {
-    /// It may include some that the user has left.
+    /// The active conversations. They may include some that the user has left.
     pub ids: Vec<ConversationId>,
     /// The slots that could not be read.
     pub unavailable: Vec<Range<u16>>,
@@ -96,8 +110,8 @@ pub struct ActiveConversations {
 
 /// Asks all shards concurrently for the active conversations of `user`.
 ///
-/// With a `timeout`, a shard that gives no linearizable answer in that time is read from any replica,
-/// and counts as unavailable if that takes as long.
+/// With a `timeout`, a shard that gives no linearizable answer in that time is read from any
+/// replica instead. If that read also exceeds `timeout`, the shard counts as unavailable.
 ///
 /// # Errors
 /// On a storage error.
@@ -123,7 +137,8 @@ pub async fn find_active(
     Ok(all)
 }
 
-/// Reads `slots`, which were one shard when they were chosen. It may have been split since.
+/// Finds the user's active conversations in `slots`. The caller took that range from one shard, but
+/// the shard may have been split since, so several queries may be needed.
 async fn find_in_slots(
     shards: &Shards,
     user: &UserId,
@@ -173,7 +188,8 @@ impl Query for ReadActive {
 
     fn run(&self, shard: &LocalShard) -> Result<ActiveInShard, QueryError> {
         let ids = shard.active_index()?.of_member(&self.user);
-        // The index of a released handle is no longer updated.
+        // Once this shard handle has been released, its index is no longer updated and may be
+        // stale.
         if shard.is_released() {
             return Err(StoreError::NotLocal { slot: self.slot }.into());
         }

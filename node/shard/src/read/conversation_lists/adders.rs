@@ -1,13 +1,18 @@
-//! Limits what one user can add to another's list, and finds the additions that a block undoes.
+//! Limits what one user (the *adder*) can add to another user's list, and finds the additions to
+//! undo when the adder is blocked.
 //!
-//! Anybody can add Ann to a group or a channel. A stranger could use up the number of groups that she
-//! may be added to in a day, so that her friends cannot add her. He could also fill her list with
-//! channels, each of which all her requests must look up. So each adder has a share of the day's groups,
-//! and a limit on channels. That limit also counts the channels that Ann reads: otherwise he could tell
-//! from a refusal whether she has read one.
+//! Anybody can add Ann to a group or a channel, which allows two attacks. An attacker could use up
+//! the number of groups that she may be added to in a day, so that her friends cannot add her. He
+//! could also fill her list with channels, and each of her requests would have to look them all up.
 //!
-//! The limits are checked before the addition is committed, so concurrent requests can exceed them. But
-//! every entry names its adder, and a block undoes all that Ann has not used.
+//! So each adder may use only a share of her daily limit of groups, and may add only a limited
+//! number of channels. The channel limit counts all channels that he added, including those that
+//! Ann reads. If it counted only unread ones, he could tell from a refusal whether she has read
+//! one.
+//!
+//! The limits are checked before the addition is committed, so concurrent requests can exceed them.
+//! But every entry records its adder, and blocking him undoes all of his additions that Ann has not
+//! used.
 
 use chat::limits::{CHANNELS_PER_ADDER_MAX, UNSOLICITED_GROUPS_PER_ADDER_MAX};
 use chat::{Adder, ConversationId, ListIndex, ListTarget, Role, Seq, Timestamp, UserHash, UserId};
@@ -21,8 +26,11 @@ use crate::read::history::batch::{KeyRead, read_available, read_keys};
 use crate::read::query::Recency;
 use crate::state::ShardReader;
 
-/// A block leaves the user in this many ordinary groups of the blocked user's that they have never used.
-/// Such a group may well be one of friends. With more, they are all taken for spam.
+/// Decides which ordinary groups Ann leaves when she blocks Bob.
+///
+/// Consider the groups that Bob added her to and that she has not used. If there are at most this
+/// many, she stays in them, since they may well be groups of friends. If there are more, all of
+/// them are treated as spam.
 const UNUSED_GROUPS_KEPT_MAX: usize = 64;
 
 /// A group or channel that a user was added to, and has neither read, nor written in, nor pinned.
@@ -35,8 +43,8 @@ pub struct UnusedGroup {
 }
 
 impl ConversationLists {
-    /// Checks that `adder` has not used up their share of the lists of `users`, whom they are about
-    /// to add to a new group or channel. Needs feature level 3.
+    /// Checks that `adder` is still within the per-adder limits on the lists of `users`, whom they
+    /// are about to add to a new group or channel. Needs feature level 3.
     ///
     /// # Errors
     /// `too_many_conversations`, or an error that prevented the check.
@@ -57,7 +65,8 @@ impl ConversationLists {
             } else {
                 continue;
             };
-            // A client that retries a stored request must not receive a rejection.
+            // If the user is already a member, this may be a retry of a request that has succeeded,
+            // which must not be rejected.
             if !self.is_member_now(id, adder, user).await? {
                 let detail =
                     format!("you have added {user} to {limit} {what}; invite them instead");
@@ -68,9 +77,11 @@ impl ConversationLists {
         Ok(())
     }
 
-    /// Returns what `user` leaves by blocking `adder`: the unused channels that `adder` has added them to,
-    /// and the unused ordinary groups too if there are over 64. It reads the whole list, and leaves out
-    /// conversations whose shards are unavailable. Needs feature level 3.
+    /// Returns the groups and channels that `user` leaves by blocking `adder`.
+    ///
+    /// These are the unused channels that `adder` has added the user to. If `adder` has added the
+    /// user to more than 64 unused ordinary groups, those are included too. The function reads the
+    /// whole list, and skips conversations whose shards are unavailable. Needs feature level 3.
     ///
     /// # Errors
     /// If the user's shard is unavailable.
@@ -87,7 +98,9 @@ impl ConversationLists {
         let mut pages = ListPages::after(user, None);
         while let Some(page) = pages.next_page(&self.shards).await? {
             for (id, entry) in page {
-                // An entry of version 0.2 names no adder. If it is live, it may be of a channel.
+                // An entry written by version 0.2 does not record its adder. Channels are always
+                // live, so a live entry of this kind may be a channel that the blocked user added.
+                // Treat it as a candidate.
                 let may_be_his = entry.adder.map_or(entry.is_live(), |named| named.user == hash);
                 if may_be_his && !entry.pinned && matches!(entry.to, ListTarget::Group(_)) {
                     candidates.push(Candidate { id, names_adder: entry.adder.is_some() });
@@ -116,9 +129,9 @@ pub(super) struct ReadAdditions {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Additions {
-    /// The groups and channels of the current day.
+    /// How many groups and channels the adder has added on the current day.
     groups: u64,
-    /// The channels that are in the list now.
+    /// How many of the channels that the adder has added are in the list now.
     channels: usize,
 }
 
@@ -151,11 +164,12 @@ impl KeyRead for ReadAdditions {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Candidate {
     id: ConversationId,
-    /// Whether the entry says that he has.
+    /// Whether the list entry records the blocked user as its adder.
     names_adder: bool,
 }
 
-/// Reads a group, if `adder` has added `user` to it and they have neither read it nor written in it.
+/// Returns a group only if `adder` has added `user` to it, and `user` has neither read it nor
+/// written in it.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadUnused {
     user: UserId,
@@ -186,7 +200,7 @@ impl KeyRead for ReadUnused {
         }
         let Some(view) = replica.view(id, &[&self.user, &self.adder])? else { return Ok(None) };
         let Some((member, progress)) = view.members.get(&self.user) else { return Ok(None) };
-        // Without a name in the entry, the channel's owner stands for whoever added the user.
+        // If the entry does not record an adder, assume that the channel's owner added the user.
         let is_owner = view.members.get(&self.adder).is_some_and(|(it, _)| it.role == Role::Owner);
         let is_unused = (names_adder || is_owner) && member.passive && progress.read == Seq(0);
         Ok(is_unused.then_some(UnusedGroup { id, is_channel }))

@@ -1,12 +1,13 @@
 //! Decides when the idle entries of a list are made dormant (`docs/design/inbox.md`).
 //!
-//! Making an entry dormant and waking it again costs several commands. That pays only for a *crowded*
-//! list: one with so many live entries that looking them up makes its requests dear. Most people never
-//! have one, and their messages cause no further commands at all.
+//! Making an entry dormant and waking it again costs several commands. That is worthwhile only for
+//! a *crowded* list: one with so many live entries that looking them up makes requests expensive.
+//! Most people never have such a list, and their messages cause no extra commands at all.
 //!
-//! A replica learns of a crowded list in two ways. A request finds the live entries, or the replica
-//! applies commands that add or wake entries. Nobody may be reading the second kind of list, so it waits
-//! longer. All of this is only in memory: a list that is forgotten is noticed again by its next request.
+//! A replica learns of a crowded list in two ways: a request finds many live entries, or the
+//! replica applies commands that add or wake entries. In the second case it is possible that nobody
+//! reads the list, so the replica waits longer before it acts. All of this state is only in memory.
+//! If a list is forgotten, the next request for it notices it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,17 +16,21 @@ use chat::UserId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// If no request has found a list crowded, the worker waits this many times the list's idle time.
+/// If no request has found a list crowded, the worker waits longer before it makes the list's
+/// entries dormant: the list's idle time multiplied by this factor.
 const UNREQUESTED_DELAY_FACTOR: u32 = 20;
-/// The most lists that one replica remembers. At half of this, all of them become due.
+/// The most lists that one replica tracks. Once it tracks half this many, all of them become due
+/// for processing at once.
 const LISTS_MAX: usize = 32_768;
 
-/// When list entries become dormant. Only the simulator changes it.
+/// The thresholds that decide when list entries become dormant. Only the simulator changes them.
 #[derive(Clone, Copy, Debug)]
 pub struct DormancyLimits {
-    /// A list with more live entries than this is crowded. One with no more entries than this is short.
+    /// A list is *crowded* if it has more live entries than this. It is *short* if its total number
+    /// of entries is at most this.
     pub live_max: usize,
-    /// How long a conversation must be idle, in a list that has only just become crowded.
+    /// How long a conversation must be idle before its entry becomes dormant, in a list that is
+    /// only just over `live_max`.
     pub idle_time: Duration,
 }
 
@@ -36,8 +41,11 @@ impl Default for DormancyLimits {
 }
 
 impl DormancyLimits {
-    /// Returns how long a conversation must be idle before its entry becomes dormant, in a list with
-    /// this many `live` entries. With the defaults it is 30 s for 32, 15 s for 64, and about 1 s for 1,000.
+    /// Returns how long a conversation must be idle before its entry becomes dormant, in a list
+    /// with this many `live` entries.
+    ///
+    /// With the default limits, this is 30 s for 32 live entries, 15 s for 64, and about 1 s for
+    /// 1,000.
     pub fn idle_time_with(self, live: usize) -> Duration {
         let live_max = self.live_max.max(1);
         self.idle_time.mul_f64(live_max as f64 / live.max(live_max) as f64)
@@ -50,13 +58,14 @@ pub struct CrowdedLists {
     lists: Mutex<BTreeMap<UserId, Notice>>,
 }
 
-/// Why a list may be crowded.
+/// The evidence that a replica has seen that a list may be crowded.
 struct Notice {
     since: Instant,
-    /// The entries that were added or woken since then. It is an upper bound: a summary that finds a
-    /// device behind causes the same event as a wake.
+    /// How many entries were added or woken after `since`. The count may be too high: when a stored
+    /// summary shows that a device is behind, the shard emits the same event as for a wake.
     additions: usize,
-    /// If a request has found the list crowded: when the conversations that it saw can be idle.
+    /// When the list becomes due for processing, if a request has found it crowded. This is the
+    /// earliest time at which the conversations that the request saw can count as idle.
     due_after_request: Option<Instant>,
 }
 
@@ -95,9 +104,12 @@ impl CrowdedLists {
         }
     }
 
-    /// Forgets the lists that are due, and returns those that this replica should attend to. Every
-    /// replica sees the additions, so those are left to the one that `is_leader`. The lists that are
-    /// `in_progress` stay until that is over, because a second pass would repeat the first one's work.
+    /// Stops tracking the lists that are due, and returns those that this replica should process.
+    ///
+    /// Every replica sees the additions to a list. To avoid duplicate work, a list that was noticed
+    /// only through additions is returned only if this replica `is_leader`. Lists that are
+    /// `in_progress` stay tracked until their current pass ends, because a second pass would repeat
+    /// the work of the first.
     pub fn take_due(&self, is_leader: bool, in_progress: &BTreeSet<UserId>) -> Vec<UserId> {
         let now = Instant::now();
         let mut lists = self.lists.lock();

@@ -3,13 +3,16 @@
 //! There are four steps, and their order is what keeps the list correct:
 //!
 //! 1. Read the entry's version.
-//! 2. Ask the conversation to wake the entry at its next change.
+//! 2. Ask the conversation to wake the entry the next time that the conversation changes.
 //! 3. Read a summary of the conversation.
-//! 4. Store the summary, on condition that the entry still has that version.
+//! 4. Store the summary, on condition that the entry still has the version from step 1.
 //!
-//! A change before step 2 is in the summary. A later one causes a wake. If the wake arrives before step
-//! 4, it has changed the version, and the summary is refused. Otherwise it wakes the entry. So any node
-//! may do this at any time, and may stop after any step.
+//! If the conversation changes before step 2, the summary includes that change. If it changes
+//! later, it sends a wake to the list. A wake that arrives before step 4 changes the entry's
+//! version, so the summary is refused. A wake that arrives after step 4 makes the entry live again.
+//!
+//! No change is missed in any of these cases. Any node may therefore run this procedure at any
+//! time, and may stop after any step.
 
 use chat::{
     ChangeNumber, ConversationId, EntrySummary, ListIndex, ListVersion, Outcome, Seq,
@@ -27,12 +30,14 @@ use crate::read::history::batch::{KeyRead, read_each};
 use crate::read::query::{LocalShard, Recency, Shards};
 use crate::state::ShardReader;
 
-/// The entries that take each step together. Their commands share log entries.
+/// How many entries go through each step together. Their commands share log entries.
 const CONCURRENT_ENTRIES: usize = 256;
 
-/// Makes the idle entries of the list of `user` dormant, if it is crowded. `shard` is this node's replica
-/// of that list. An entry stays live if its conversation changes meanwhile, or its shard is unavailable.
-/// Needs feature level 3.
+/// If the list of `user` is crowded, makes its idle entries dormant. `shard` is this node's replica
+/// of that list.
+///
+/// An entry stays live if its conversation changes meanwhile, or if the conversation's shard is
+/// unavailable. Needs feature level 3.
 ///
 /// # Errors
 /// If `shard` cannot be read.
@@ -52,12 +57,14 @@ pub async fn make_idle_entries_dormant(
     let last_uses = read_each(shards, Recency::Monotonic, &ReadLastUse {}, &live).await;
     let last_uses = live.into_iter().zip(last_uses);
     let last_uses = Vec::from_iter(last_uses.filter_map(|(id, at)| Some((id, at.ok()??))));
-    // Channels are always live. Many of those are no reason to keep the other entries dormant.
+    // Channels are not counted here. They are always live, so having many channels is no reason to
+    // make the other entries dormant.
     if last_uses.len() <= limits.live_max {
         return Ok(());
     }
     let (idle_time, now) = (limits.idle_time_with(last_uses.len()), clock.now());
-    // A time that is far in the future, from a clock that was wrong, is no sign of use either.
+    // A last use that lies far in the future must come from a wrong clock. Count that conversation
+    // as idle too.
     let is_idle = |at: &Timestamp| u128::from(now.0.abs_diff(at.0)) >= idle_time.as_millis();
     let idle = Vec::from_iter(last_uses.iter().filter(|(_, at)| is_idle(at)).map(|(id, _)| *id));
     for ids in idle.chunks(CONCURRENT_ENTRIES) {
@@ -68,7 +75,8 @@ pub async fn make_idle_entries_dormant(
     Ok(())
 }
 
-/// Step 1. It leaves out the entries that are no longer live.
+/// Step 1 of the module's procedure: reads the versions of the entries, skipping those that are no
+/// longer live.
 fn live_versions(
     shard: &LocalShard,
     user: &UserId,
@@ -82,7 +90,7 @@ fn live_versions(
     Ok(versions)
 }
 
-/// Steps 2 to 4.
+/// Runs steps 2 to 4 of the module's procedure for `entries`.
 async fn make_dormant(shards: &Shards, user: &UserId, entries: Vec<(ConversationId, ListVersion)>) {
     let mark = async |(id, version): (ConversationId, ListVersion)| {
         let command = proto::Command::MarkDormant { id, member: user.clone() }.encode();

@@ -1,8 +1,13 @@
-//! Answers requests for a user's conversations: a page, the changes since a token, and the unread total.
+//! Answers requests for a user's conversations: a page of them, the changes since a token, and the
+//! total of unread messages.
 //!
-//! The user's shard supplies a [window](ListWindow) of the list. The shards of the live conversations
-//! then supply their states, and the shards of the page supply what its rows show. A conversation whose
-//! shard is unavailable has neither, so the page names it separately.
+//! A request reads in three steps. It first reads a [window](ListWindow) of the list from the
+//! user's shard. It then reads the state of each live conversation from that conversation's shard.
+//! Finally, for the conversations that end up on the page, it reads the data that the client
+//! displays in each row.
+//!
+//! If a conversation's shard is unavailable, both its state and its row data are missing, so the
+//! page lists that conversation separately.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -19,17 +24,18 @@ use crate::read::history::batch::{KeyRead, read_available, read_keys};
 use crate::read::history::scan::{PAGE_BYTES_MAX, PageSize};
 use crate::read::query::{Recency, Shards};
 
-/// How long a token's position among the live entries stays valid. A later page of changes starts with the
-/// first of them again.
+/// A token records which live entry the previous page of changes ended at. This is how long that
+/// position stays valid. Afterwards, the next page starts again at the first live entry.
 const CURSOR_TTL_MS: u64 = 30_000;
-/// How often the unread total is read while entries change during the read.
+/// The most attempts to read the unread total. The read is repeated if entries change during it.
 const TOTAL_ATTEMPTS: usize = 3;
 
 /// Selects a page of a user's conversations.
 pub struct PageRequest {
-    /// Which entries to admit.
+    /// Which entries the page includes.
     pub filter: ListFilter,
-    /// If set, admits only the entries whose rows show a matching name. Needs feature level 3.
+    /// If set, the page includes only the conversations whose displayed name matches. Needs feature
+    /// level 3.
     pub name: Option<Box<NameMatcher>>,
     /// The page starts after this key.
     pub after: Option<SortKey>,
@@ -42,26 +48,29 @@ pub struct PageRequest {
 /// A page of a user's conversations, or of their changes.
 #[derive(Default)]
 pub struct ListPage {
-    /// Each conversation, with the user's own flags. [Hidden](ConversationSummary::is_hidden) ones are among
-    /// changes, and on the pages of encrypted conversations.
+    /// Each conversation, with the user's own flags. [Hidden](ConversationSummary::is_hidden)
+    /// conversations are included in pages of changes, and in pages of encrypted conversations.
     pub entries: Vec<(ConversationSummary, ListEntry)>,
     /// The conversations that may belong on this page, but whose shards are unavailable.
     pub unavailable: Vec<ListEntry>,
-    /// Whether conversations of an unavailable shard may be missing without being named. That happens only
-    /// during an upgrade from version 0.2.
+    /// Whether conversations of an unavailable shard may be missing without being listed in
+    /// `unavailable`. That happens only during an upgrade from version 0.2.
     pub is_incomplete: bool,
-    /// Among changes, the conversations that the user is no longer in.
+    /// In a page of changes, the conversations that the user is no longer in.
     pub removed: Vec<ConversationId>,
     /// The cursor for the following page of conversations, if there is one.
     pub next_after: Option<SortKey>,
     /// Whether another page of changes follows.
     pub has_more_changes: bool,
-    /// Names what the caller has now seen.
+    /// A token for the state of the list that the caller has now seen.
     pub token: ListToken,
 }
 
-/// Counts the unread messages of `user`, as far as each conversation's notification level does. An unavailable
-/// shard counts as a capped conversation.
+/// Counts the unread messages of `user`. Each conversation's notification level determines which of
+/// its messages count.
+///
+/// If a conversation's shard is unavailable, the total is marked as capped, just as when a
+/// conversation has too many unread messages to count.
 ///
 /// # Errors
 /// `unavailable` if the user's shard cannot be read.
@@ -72,7 +81,10 @@ pub async fn unread_total(
 ) -> Result<UnreadTotal, Problem> {
     let recency = recency.pinned();
     let read = || ListWindow::read(shards, user, Selection::Nothing, recency, None);
-    // The head's sum includes the summaries of live entries, so both must be of the same version.
+    // The list's head stores a sum of the unread counts in all summaries, including the outdated
+    // summaries of live entries. The code below subtracts the latter. That is only correct if the
+    // head and the live entries come from the same version of the list, so read again if they do
+    // not.
     let is_torn = |window: &ListWindow| {
         !window.is_whole_list && window.live.iter().any(|it| it.version > window.head.version)
     };
@@ -102,8 +114,8 @@ pub async fn unread_total(
     Ok(total)
 }
 
-/// Returns the unmuted entries of `user` that may need a push notification, in monotonic reads. Also
-/// returns whether a shard could not be read.
+/// Returns the unmuted list entries of `user` that may need a push notification, using monotonic
+/// reads. Also returns whether any shard could not be read.
 ///
 /// # Errors
 /// `unavailable` if the user's shard cannot be read.
@@ -117,10 +129,10 @@ pub async fn notifiable_entries(
     Ok((entries.filter(|entry| !entry.muted).collect(), !window.unavailable.is_empty()))
 }
 
-/// What a conversation's shard says of a listed conversation.
+/// The result of looking up a listed conversation in its shard.
 enum Lookup<T> {
     Member(T),
-    /// The user has left, and the list is yet to learn of it.
+    /// The user has left the conversation, but their list has not been updated yet.
     Left,
     Unavailable,
 }
@@ -165,8 +177,9 @@ impl ConversationLists {
         let is_incomplete = !window.unavailable.is_empty();
         let mut page = ListPage { is_incomplete, ..ListPage::default() };
         page.token.version = window.head.version;
-        // A monotonic read may be stale, and a client that went on from it could miss a change for good.
-        // So its token gets no owner, and a request for changes refuses it.
+        // A monotonic read may be stale. If a client asked for the changes since such a read, it
+        // could miss a change permanently. The token of a monotonic read therefore gets no owner,
+        // so that a request for changes refuses it.
         if recency != Recency::Monotonic {
             page.token.owner = owner;
         }
@@ -185,8 +198,8 @@ impl ConversationLists {
                 Lookup::Unavailable | Lookup::Left => {}
             }
         }
-        // This also filters the entries that the list's shard has selected, because a node of version 0.2
-        // ignores the filter's tag.
+        // Apply the filter even to the entries that the list's shard has already selected. That
+        // shard's node may run version 0.2, which ignores the tag in the filter.
         entries.retain(|entry| {
             filter.admits(entry) && after.is_none_or(|after| entry.sort_key() < after)
         });
@@ -219,8 +232,8 @@ impl ConversationLists {
         Ok(page)
     }
 
-    /// Returns the `entries` whose names match. Until they fill the page, it goes on through the list, and
-    /// moves the end of `window` along.
+    /// Returns those of `entries` whose names match. As long as there are too few matches to fill
+    /// the page, it reads further entries from the list and advances the end of `window`.
     async fn search(
         &self,
         user: &UserId,
@@ -236,7 +249,8 @@ impl ConversationLists {
             seen.extend(entries.iter().map(|entry| entry.id));
             let mut matches = find_by_name(&self.shards, user, entries, name).await?;
             found.append(&mut matches.found);
-            // Thousands may be unreadable. One page of them tells the client that matches may be missing.
+            // Thousands of entries may be unreadable. Reporting one page of them is enough to tell
+            // the client that matches may be missing.
             let space = request.limit.saturating_sub(page.unavailable.len());
             page.unavailable.extend(matches.unavailable.into_iter().take(space));
             let is_full = found.iter().filter(|it| window.covers(it)).count() > request.limit;
@@ -250,7 +264,8 @@ impl ConversationLists {
             window.page_end = next.page_end;
             let is_before =
                 |entry: &ListEntry| request.after.is_none_or(|it| entry.sort_key() < it);
-            // An entry that was woken since the first step is no longer in the index, but among the live ones.
+            // Search the live entries too. An entry that was woken since the first step of the
+            // search has left the index of dormant entries, and is now among the live ones.
             entries = next.selected.into_iter().chain(next.live).collect();
             entries
                 .retain(|it| !seen.contains(&it.id) && request.filter.admits(it) && is_before(it));
@@ -313,8 +328,8 @@ impl ConversationLists {
         Ok(page)
     }
 
-    /// Adds as many of the `changed` entries to `page` as fit, and advances its token past them.
-    /// Returns the last live one.
+    /// Adds as many of the `changed` entries to `page` as fit, and advances the page's token past
+    /// them. Returns the id of the last live entry that it handled.
     async fn report_changes(
         &self,
         user: &UserId,
@@ -329,7 +344,7 @@ impl ConversationLists {
         let summaries = self.summaries(user, window, &entries).await?;
         let mut size = PageSize::new(PAGE_BYTES_MAX);
         let mut last_live = None;
-        // The version must not pass a change that could not be read.
+        // The token's version must not advance past a change that could not be read.
         let mut is_blocked = false;
         for ((entry, stamp), summary) in changed.into_iter().zip(summaries) {
             let ListEntry { id, version, .. } = entry;
@@ -347,7 +362,9 @@ impl ConversationLists {
                 }
                 Lookup::Left => page.removed.push(id),
                 Lookup::Unavailable => {
-                    // A live entry need not hold up the version: without a stamp, it is reported later.
+                    // Only an unavailable dormant entry stops the token's version from advancing.
+                    // For an unavailable live entry, the token gets no stamp (state hash), so a
+                    // later request will report that entry anyway.
                     is_blocked |= !window.is_live(id);
                     if !page.unavailable.iter().any(|named| named.id == id) {
                         page.unavailable.push(entry);
@@ -394,7 +411,9 @@ impl ConversationLists {
         let read = ReadState::new(user, &window.live);
         let remaining = window.remaining(recency);
         let mut states = look_up(&self.shards, window, remaining, &read, &window.live).await?;
-        // The user may have joined after the request's read barrier on the conversation's shard.
+        // The list may name a conversation that the user joined after this request's read barrier
+        // on the conversation's shard. It would then look as if the user had left. Read such
+        // conversations again, with a new barrier.
         let is_unsure =
             |state: &Lookup<_>| recency != Recency::Monotonic && matches!(state, Lookup::Left);
         let unsure = window.live.iter().zip(&states).filter(|(_, state)| is_unsure(state));
@@ -406,7 +425,10 @@ impl ConversationLists {
         Ok(states)
     }
 
-    /// Must follow [`Self::live_states`], which has brought the shards of a short list up to date.
+    /// Reads the summaries of `entries`.
+    ///
+    /// Call it only after [`Self::live_states`]. For a short list this function uses monotonic
+    /// reads, and relies on that call to have brought the shards up to date.
     async fn summaries(
         &self,
         user: &UserId,

@@ -1,8 +1,11 @@
-//! Finds the *live* entries of a list: those whose conversation a request must look up. The summaries of
-//! all others are exact, unless a wake is on its way (`docs/design/inbox.md`).
+//! Finds the *live* entries of a list: those whose conversation a request must look up
+//! (`docs/design/inbox.md`).
 //!
-//! A short list is read whole, in one scan, and all of its entries count as live. A long one has an index
-//! of its live entries.
+//! Every other entry stores a summary of its conversation. That summary is up to date, unless the
+//! conversation has just changed and the command that wakes the entry is still in flight.
+//!
+//! A short list is read whole, in one scan, and all of its entries count as live. A long list has
+//! an index of its live entries.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,19 +21,20 @@ use crate::routing::router::UNAVAILABLE;
 
 /// The result of [`live_entries`].
 pub struct LiveEntries {
-    /// Read before `entries`, which may therefore be newer.
+    /// The list's head. It is read before `entries`, so they may be newer than it.
     pub head: ListHead,
     /// In ascending order of conversation.
     pub entries: Vec<(ConversationId, ConversationListEntry)>,
-    /// Whether the list is short, and so has no other entries.
+    /// Whether the list is short, in which case `entries` holds all of its entries.
     pub is_whole_list: bool,
 }
 
 /// Reads the live entries of the list of `user`. If there are many, it asks for the idle ones to be
 /// made dormant.
 ///
-/// `active` has the conversations that have changed without waking their entries, which happens only
-/// [during an upgrade](super::activity_0_2). If those are unknown, a long list gives `None`.
+/// `active` holds the conversations that have changed without waking their entries, which happens
+/// only [during an upgrade](super::activity_0_2). Returns `None` if the list is long and `active`
+/// is unknown.
 ///
 /// # Errors
 /// On a storage error.
@@ -46,7 +50,8 @@ pub fn live_entries(
         return Ok(Some(LiveEntries { head, entries, is_whole_list: true }));
     }
     let Some(active) = active else { return Ok(None) };
-    // Before the head, so that an entry that becomes dormant meanwhile is newer than that.
+    // Read the index of live entries before the head. If an entry becomes dormant after the head is
+    // read, it is then still among the results, with a version that is newer than the head's.
     let live = shard.list_index(user, ListIndex::Live, None, usize::MAX)?;
     let head = shard.list_head(user)?;
     shard.crowded_lists().record_request(user, live.len());
@@ -58,22 +63,25 @@ pub fn live_entries(
     Ok(Some(LiveEntries { head, entries, is_whole_list: false }))
 }
 
-/// Starts the read barriers that a request for a short list of `user` will need, so that they share one
-/// round trip. It guesses from this node's replica of the list, and does nothing without one.
+/// Starts, ahead of time, the read barriers that a request for a short list of `user` will need.
+/// They then run concurrently, and take one round trip in total.
+///
+/// The function guesses which shards are needed from this node's replica of the list. It does
+/// nothing if the node has no such replica.
 pub fn start_read_barriers(shards: &Shards, user: &UserId, recency: Recency) {
     let (Recency::Since(since), Some(shard)) = (recency, shards.local_shard(user.slot())) else {
         return;
     };
     let short_list_max = shard.crowded_lists().limits().live_max;
-    // The request's own read reports a storage error.
+    // Ignore a storage error here. The request will report it when it reads the list itself.
     let Ok(entries) = shard.list_entries(user, None, short_list_max + 1) else { return };
     if entries.len() <= short_list_max {
         entries.iter().for_each(|(id, _)| shards.router().start_read_barrier(id.slot(), since));
     }
 }
 
-/// Runs `query`. With a `timeout`, a shard that gives no linearizable answer in that time is read from
-/// any replica, and counts as unavailable if that takes as long.
+/// Runs `query`. With a `timeout`, a shard that gives no linearizable answer in that time is read
+/// from any replica instead. If that read also times out, the shard counts as unavailable.
 pub(super) async fn query_within<Q: Query + Clone>(
     shards: &Shards,
     query: Q,

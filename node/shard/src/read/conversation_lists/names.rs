@@ -1,8 +1,9 @@
-//! Finds the entries of a list by the names that their rows show.
+//! Searches a user's conversation list by the names that the client displays for the conversations.
 //!
-//! Names are not indexed. A copy in each list would have to be rewritten in thousands of lists when one user
-//! changes their display name. So a search goes through the list, most recently active first, and reads
-//! each name from the shard that has it. One request reads at most [`SEARCHED_MAX`] entries.
+//! Names are not indexed. If each list kept a copy of the names, thousands of lists would have to
+//! be rewritten when one user changes their display name. Instead, a search goes through the list,
+//! most recently active first, and reads each name from the shard that has it. One request reads at
+//! most [`SEARCHED_MAX`] entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +20,10 @@ use crate::state::ShardReader;
 
 /// The dormant entries that one step of a search reads.
 pub(super) const SEARCH_STEP: usize = 1024;
-/// The entries after which a search ends its page, however few it has found.
+/// A search ends its page after examining this many entries, however few matches it has found.
 pub(super) const SEARCHED_MAX: usize = 8 * SEARCH_STEP;
 
-/// Says whether a name is one that the user looks for.
+/// A function that returns whether a name matches the user's search.
 pub type NameMatcher = dyn Fn(&str) -> bool + Send + Sync;
 
 /// The result of [`find_by_name`].
@@ -33,7 +34,7 @@ pub(super) struct Matches {
     pub(super) unavailable: Vec<ListEntry>,
 }
 
-/// Returns those of the `entries` of `user` whose rows show a name that `matches`.
+/// Returns those of the `entries` of `user` whose displayed name satisfies `matches`.
 pub(super) async fn find_by_name(
     shards: &Shards,
     user: &UserId,
@@ -68,15 +69,15 @@ pub(super) async fn find_by_name(
     Ok(result)
 }
 
-/// What the row of a conversation is called: `name`, followed by the names of `users`.
+/// The title that a conversation's row shows: `name`, followed by the names of `users`.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Title {
     name: String,
     users: Vec<UserId>,
 }
 
-/// Reads the title of a group for `user`: its name, or without one its other members, or else its id. A
-/// small managed group shows both, as in "Road bike · Ben".
+/// Reads the title of a group as `user` sees it: the group's name, or else its other members, or
+/// else its id. A small managed group shows both name and members, as in "Road bike · Ben".
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadTitle {
     user: UserId,
@@ -111,7 +112,7 @@ impl KeyRead for ReadTitle {
     }
 }
 
-/// Reads a user's display name, or without one their id.
+/// Reads a user's display name, or their id if they have no display name.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadShownName {}
 

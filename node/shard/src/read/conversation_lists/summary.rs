@@ -1,4 +1,5 @@
-//! Reads what a user's list shows of one conversation, in the conversation's shard.
+//! Queries that read what a user's list shows of one conversation. They run in the conversation's
+//! shard.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::read::history::{
 };
 use crate::state::ShardReader;
 
-/// The entry of a group with up to this many members names the others.
+/// For a group with at most this many members, the list entry includes the ids of the other
+/// members.
 const NAMED_MEMBERS_MAX: usize = 4;
 
 /// Reads the [`ConversationState`] of a live entry. Returns `None` if the user is not a member.
@@ -34,7 +36,7 @@ pub(super) struct ReadState {
 }
 
 impl ReadState {
-    /// Returns the read for some of the `entries` of `user`.
+    /// Creates the query for `entries`, which are some of the list entries of `user`.
     pub(super) fn new(user: &UserId, entries: &[ListEntry]) -> Self {
         Self { user: user.clone(), mentions_only: mentions_only(entries) }
     }
@@ -48,7 +50,7 @@ fn mention_search(mentions_only: &BTreeSet<ConversationId>, id: ConversationId) 
     if mentions_only.contains(&id) { MentionSearch::Deep } else { MentionSearch::Counted }
 }
 
-/// What sorting, filtering and counting need of a conversation.
+/// The parts of a conversation's state that are needed to sort, filter and count list entries.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ConversationState {
     pub(super) last_at: Timestamp,
@@ -65,7 +67,8 @@ pub(super) struct ConversationState {
 }
 
 impl ConversationState {
-    /// Returns `entry` as a summary of this state would make it, or `None` if a page with `filter` leaves it out.
+    /// Returns a copy of `entry` that is updated with this state, as if a new summary had been
+    /// stored. Returns `None` if a page with `filter` omits the conversation.
     pub(super) fn into_entry(self, entry: &ListEntry, filter: &ListFilter) -> Option<ListEntry> {
         (!self.is_unlisted || filter.admits_hidden()).then(|| ListEntry {
             at: chat::last_activity(self.last_at, self.has_just_joined, entry.added_at),
@@ -115,7 +118,9 @@ impl KeyRead for ReadState {
         {
             hash.update(number.to_be_bytes());
         }
-        // Without either, the hash is that of version 0.2, whose nodes may answer the next request.
+        // Include `cleared` and `marked_unread` in the hash only if one of them is set. If neither
+        // is, the hash equals the one that version 0.2 computes. That matters because a node of
+        // that version may answer the client's next request.
         let (member, _) = view.members[&self.user];
         if member.cleared.is_some() || member.marked_unread {
             hash.update(member.cleared.map_or(0, |seq| seq.0 + 1).to_be_bytes());
@@ -152,7 +157,8 @@ fn read_custom(
     }
 }
 
-/// Returns the members besides `user`, if this is a group that is small enough to name them.
+/// Returns the members other than `user`, if the conversation is a group that is small enough for
+/// the list to include their ids.
 pub(super) fn other_members(
     replica: &ShardReader,
     id: ConversationId,
@@ -177,7 +183,7 @@ pub(super) struct ReadSummary {
 }
 
 impl ReadSummary {
-    /// Returns the read for some of the `entries` of `user`.
+    /// Creates the query for `entries`, which are some of the list entries of `user`.
     pub(super) fn new(user: &UserId, entries: &[ListEntry]) -> Self {
         Self { user: user.clone(), mentions_only: mentions_only(entries) }
     }
@@ -216,9 +222,9 @@ pub struct ConversationSummary {
     pub id: ConversationId,
     /// The conversation's view for the user.
     pub view: ConversationView,
-    /// The application's data of a group.
+    /// The custom data that the application has stored on the conversation, if it is a group.
     pub custom: Option<CustomData>,
-    /// The other members of a group of up to four.
+    /// The members other than the user, if this is a group of up to four members.
     #[serde(default)]
     pub other_members: Option<Vec<UserId>>,
     /// The messages that the user has not read.
@@ -230,8 +236,8 @@ pub struct ConversationSummary {
     pub is_hidden: bool,
 }
 
-/// The newest message that the user may see. A handshake has no key material, because a page of
-/// handshakes would be very large.
+/// The newest message that the user may see. If it is a handshake, its key material is removed,
+/// because a page of handshakes would be very large.
 #[derive(Serialize, Deserialize)]
 pub struct LastMessage {
     /// The message as it was sent.
@@ -250,7 +256,8 @@ impl ConversationSummary {
             + self.custom.as_ref().map_or(0, |custom| custom.as_str().len())
     }
 
-    /// Returns `None` if `user` is no longer a member.
+    /// Reads the summary of a conversation for `user`. Returns `None` if `user` is no longer a
+    /// member.
     ///
     /// # Errors
     /// On a storage error.
@@ -284,7 +291,8 @@ impl LastMessage {
         message.body.encrypted = message.body.encrypted.take().map(strip_key_material);
         let messages = std::slice::from_ref(&message);
         let mut patches = history::patches(replica, message.conversation, &view.head, messages)?;
-        // Only a group's counts need the sender's progress.
+        // Only the receipt counts of a group need the sender's progress. For a direct conversation,
+        // the view that was already read is enough.
         let statuses = match view.head.kind {
             ConversationKind::Direct { .. } => DeliveryStatuses::new(Some(view.clone())),
             ConversationKind::Group { .. } => DeliveryStatuses::read(replica, messages)?,

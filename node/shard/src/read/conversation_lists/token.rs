@@ -14,13 +14,15 @@ use chat::{ConversationId, ListVersion, Timestamp, UserId};
 use sha2::{Digest as _, Sha256};
 
 const FORMAT: u8 = 1;
-/// The most stamps in a token, which then fits in a URL. A live entry without one is always reported.
+/// The most stamps in a token, so that the token fits in a URL. A live entry that has no stamp in
+/// the token is always reported as changed.
 const STAMPS_MAX: usize = 128;
 
-/// A hash of everything that a response says of one entry, except for profiles.
+/// A hash of everything that a response contains about one entry, except for profiles.
 pub(super) type Stamp = [u8; 6];
 
-/// Names one user's list in one history of a cluster. A restore starts another history.
+/// Identifies the list that a token belongs to: the user, the cluster and its history epoch. A
+/// restore starts a new history epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TokenOwner([u8; 8]);
 
@@ -32,13 +34,14 @@ impl TokenOwner {
     }
 }
 
-/// What a client has seen of its list.
+/// A token that records which state of its conversation list a client has seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListToken {
     pub(super) owner: TokenOwner,
-    /// Every change of the list up to this version.
+    /// The client has seen every change of the list up to this version.
     pub(super) version: ListVersion,
-    /// Between two pages of changes: when the last live entry was reported, and its id.
+    /// Set between two pages of changes: the time at which the last live entry was reported, and
+    /// that entry's id.
     pub(super) cursor: Option<(Timestamp, ConversationId)>,
     pub(super) stamps: BTreeSet<Stamp>,
 }

@@ -21,19 +21,21 @@ use crate::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 #[cfg(feature = "testing")]
 use crate::routing::rpc::SimulatedField;
 
-/// The most entries that one page passes over because of its filter. The page then ends early.
+/// The most entries that one page skips because they do not match its filter. At this limit the
+/// page ends early.
 const FILTERED_MAX: usize = 1024;
-/// The most entries that one search for pending notifications finds, newest first. Older ones follow
-/// once these are notified or read.
+/// The most entries that one search for pending notifications returns, newest first. Once the user
+/// has been notified of those or has read them, a later search finds the older entries.
 const UNNOTIFIED_MAX: usize = 1024;
-/// The most removals that are reported to a token from before the list had versions.
+/// The most removed entries that are reported to a client whose token has version 0, which means
+/// that it was issued before the list had versions.
 const FORMER_MAX: usize = 10_000;
 
 /// Sort key of the list: time of the last activity, with the id as a tie-breaker so that pages
 /// neither skip nor repeat entries.
 pub type SortKey = (Timestamp, ConversationId);
 
-/// Which entries a page has. `None` admits both values.
+/// Selects the entries of a page. A field that is `None` matches every entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListFilter {
     /// Whether the user has pinned it.
@@ -50,7 +52,8 @@ pub struct ListFilter {
 }
 
 impl ListFilter {
-    /// Judges by the user's own flags, which are known while the conversation is unavailable.
+    /// Returns whether the user's own flags on `entry` match the filter. These flags are known even
+    /// while the conversation's shard is unavailable.
     pub(super) fn admits_flags(&self, entry: &ListEntry) -> bool {
         self.pinned != Some(!entry.pinned) && self.archived != Some(!entry.archived)
     }
@@ -62,14 +65,17 @@ impl ListFilter {
             && self.tag.as_ref().is_none_or(|tag| entry.tags.contains(tag))
     }
 
-    /// Returns whether a page also has the conversations that the user has deleted for themselves. A new device
-    /// lists the encrypted ones in order to join them, and must join those too.
+    /// Returns whether a page also includes the conversations that the user has deleted for
+    /// themselves (hidden).
+    ///
+    /// A new device lists the encrypted conversations in order to join them, and it must join the
+    /// hidden ones too.
     pub(super) fn admits_hidden(&self) -> bool {
         *self == Self { encrypted: Some(true), ..Self::default() }
     }
 
-    /// Returns the smallest indexes that together have all admitted entries. It ignores the tag: with one, the
-    /// caller reads that tag's index instead.
+    /// Returns the smallest indexes that together contain all matching entries. The filter's tag is
+    /// ignored here: if there is a tag, the caller reads that tag's index instead.
     fn indexes(&self) -> &'static [ListIndex] {
         match self {
             Self { pinned: Some(true), .. } => &[ListIndex::Pinned],
@@ -104,9 +110,9 @@ pub struct ListEntry {
     /// Whether the user has archived it.
     pub archived: bool,
     pub(super) version: ListVersion,
-    /// The count of its summary.
+    /// The unread count in the entry's summary.
     pub(super) unread: Unread,
-    /// The mentions of its summary.
+    /// The mention count in the entry's summary.
     #[serde(default)]
     pub(super) mentions: u64,
     /// Whether it was encrypted as of its summary.
@@ -122,7 +128,7 @@ pub struct ListEntry {
 }
 
 impl ListEntry {
-    /// Takes what requests need from a stored entry.
+    /// Copies the fields that requests need from a stored list entry.
     pub fn new(id: ConversationId, entry: ConversationListEntry) -> Self {
         Self {
             id,
@@ -158,13 +164,14 @@ impl ListEntry {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Selection {
     Nothing,
-    /// The first `limit` that are not live, most recently active first.
+    /// The first `limit` entries that are not live, most recently active first.
     Page {
         filter: ListFilter,
         after: Option<SortKey>,
         limit: usize,
     },
-    /// The first `limit` that changed after this version, live or not, oldest change first.
+    /// The first `limit` entries, live or not, that changed after the given version, oldest change
+    /// first.
     Changes {
         after: ListVersion,
         limit: usize,
@@ -173,7 +180,7 @@ pub(super) enum Selection {
     Unnotified,
 }
 
-/// What a user's shard contributes to a request.
+/// The part of a user's conversation list that one request reads from the user's shard.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ListWindow {
     pub(super) head: ListHead,
@@ -186,14 +193,16 @@ pub(super) struct ListWindow {
     pub(super) selected: Vec<ListEntry>,
     /// The removals among the selected changes, each with its version.
     pub(super) removed: Vec<(ListVersion, ConversationId)>,
-    /// Set if a page's selection is complete only down to this key.
+    /// If set, the entries selected for a page are complete only down to this sort key. Older
+    /// entries have not been read.
     pub(super) page_end: Option<SortKey>,
     /// Set if the selected changes are complete only up to this version.
     pub(super) changes_end: Option<ListVersion>,
     /// During an upgrade from version 0.2, the slots whose active conversations are unknown.
     #[serde(skip)]
     pub(super) unavailable: Vec<Range<u16>>,
-    /// For a long list, a recency that includes everything that its summaries describe.
+    /// For a long list, the recency at which to read conversations so that they are at least as new
+    /// as the list's summaries.
     #[serde(skip)]
     after_summaries: Option<Recency>,
 }
@@ -224,8 +233,10 @@ impl ListWindow {
                 Self { unavailable: active.unavailable, ..window }
             }
         };
-        // A summary may be newer than the request. If the response showed an older state of its
-        // conversation, no later change of the list would correct that.
+        // The list may hold a summary that was stored after this request began. Reading that
+        // conversation as of the request's start could return a state older than the summary. The
+        // client would keep that state, because no later change of the list would correct it. So
+        // for a long list, read the conversations as of now.
         window.after_summaries = (!window.is_whole_list).then(|| recency.renewed().pinned());
         if let Some(Recency::Since(since)) = window.after_summaries {
             let ids = window.selected.iter().map(|entry| entry.id);
@@ -238,12 +249,13 @@ impl ListWindow {
         self.unavailable.iter().any(|slots| slots.contains(&id.slot()))
     }
 
-    /// Returns how to read the conversations: at `recency` if the list is short, and otherwise as of now.
+    /// Returns the recency at which the request must now read the conversations. For a short list,
+    /// this is `recency`. For a long list, it is the time at which the window was read.
     pub(super) fn remaining(&self, recency: Recency) -> Recency {
         self.after_summaries.unwrap_or(recency)
     }
 
-    /// Returns whether the selection of a page is complete down to the place of `entry`.
+    /// Returns whether `entry` sorts within the range for which the page's selection is complete.
     pub(super) fn covers(&self, entry: &ListEntry) -> bool {
         self.page_end.is_none_or(|end| entry.sort_key() >= end)
     }
@@ -379,7 +391,8 @@ impl ReadWindow {
             changes.truncate(limit);
             window.changes_end = changes.last().map(|(version, _)| *version);
         }
-        // A removal at version 0 has left no change.
+        // An entry that was removed at version 0 left no row in the change index, so read those
+        // removals separately.
         if after == ListVersion(0) {
             let former = shard.former_list_entries(&self.user, FORMER_MAX)?;
             changes.splice(..0, former.into_iter().map(|id| (after, id)));
@@ -390,7 +403,8 @@ impl ReadWindow {
                 Some(entry) if entry.version == version && version > after => {
                     window.selected.push(ListEntry::new(id, entry));
                 }
-                // It has been added again, and has a later change.
+                // The conversation has since been added to the list again. A later change will
+                // report it.
                 Some(_) => {}
             }
         }

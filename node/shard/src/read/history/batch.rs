@@ -1,5 +1,5 @@
-//! Runs one read for many keys in any shards, with one query per shard, and keeps responses within
-//! their size limit.
+//! Runs the same read for many keys, which may be in different shards. It sends one query per
+//! shard, and keeps each response within its size limit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,10 +18,11 @@ use crate::routing::router::UNAVAILABLE;
 use crate::routing::rpc::encoded_len;
 use crate::state::ShardReader;
 
-/// A response ends with the item that takes it to this size. No item is as large as 1 MiB.
+/// A response takes no more items once it has reached this size. It can exceed the size by one
+/// item, and every item is smaller than 1 MiB.
 const PART_BYTES: usize = 2 << 20;
-/// A background read also ends with the item that takes it to this CPU time, so that the caller is
-/// charged before it asks for the rest.
+/// The response to a background read also ends once the read has used this much CPU time. The
+/// caller is then charged for that time before it can ask for the remaining keys.
 const PART_CPU_TIME: Duration = Duration::from_millis(25);
 
 /// A read of the rows of one key. Other nodes can run it once its [`Batch`] is registered.
@@ -46,7 +47,8 @@ pub trait KeyRead: Clone + Serialize + DeserializeOwned + Send + Sync + 'static 
     fn read(&self, replica: &ShardReader, key: &Self::Key) -> Result<Self::Value, StoreError>;
 }
 
-/// Reads the first of `keys` that are in one shard and fit one response.
+/// A query that reads the first few of `keys`: as many as are in the same shard and fit in one
+/// response.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct Batch<R: KeyRead> {
@@ -154,9 +156,11 @@ pub async fn read_each<R: KeyRead>(
     by_index.into_values().collect()
 }
 
-/// Reads `keys`, which were in one shard when they were grouped. It may have been split since.
+/// Reads `keys`, which were all in one shard when the caller grouped them. That shard may have been
+/// split since.
 ///
-/// The reads of local shards take turns through `has_read_locally`, because they share one task.
+/// The reads of all local shards run in one task. They use the `has_read_locally` lock to take
+/// turns, and every read but the first yields to other tasks before it starts.
 async fn read_shard<R: KeyRead>(
     shards: &Shards,
     recency: Recency,

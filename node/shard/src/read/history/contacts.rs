@@ -1,12 +1,15 @@
-//! Determines a user's contacts: those whose presence the user may see. A contact shares a
-//! conversation with the user, is not [passive](chat::Member::passive) in it, does not hide their
-//! presence, and has not blocked the user. Channels do not count, whatever the two users' roles.
+//! Determines a user's contacts: the users whose presence that user may see.
 //!
-//! The relation is not stored. It is derived from memberships, so it ends with the last shared one.
+//! A contact shares a conversation with the user, is not [passive](chat::Member::passive) in it,
+//! does not hide their presence, and has not blocked the user. Channels do not count, whatever the
+//! two users' roles.
+//!
+//! The relation is not stored. It is derived from memberships, so it ends when the two no longer
+//! share a conversation.
 //!
 //! Memberships are in the shards of the shared conversations, blocks in the shard of the direct
-//! conversation, and the setting in the contact's shard. Each is read for all candidates at once.
-//! A shard that cannot be read leaves open only the results that depend on it.
+//! conversation, and the presence setting in the contact's shard. Each is read for all candidates
+//! at once. If a shard cannot be read, only the results that depend on it remain unknown.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -26,11 +29,15 @@ use crate::read::conversation_lists::ListPages;
 use crate::read::query::{QueryServer, Recency, Shards};
 use crate::state::ShardReader;
 
-/// Up to this many candidates are looked up one by one in a group; with more, its members are read.
+/// With up to this many candidates, each candidate's membership in a group is looked up
+/// individually. With more candidates, the group's members are read instead.
 const LOOKUPS_MAX: usize = 8;
-/// Timeout for catching up on a user's settings. After it, a monotonic read decides.
+/// Timeout for the read barrier on the shard that has a user's presence setting. If it expires, the
+/// setting is taken from a monotonic read.
 const SETTINGS_TIMEOUT: Duration = Duration::from_millis(800);
-/// Maximum number of shared groups to catch up on before a passive member is refused.
+/// A monotonic read may show a member as passive in a shared group although they have just written
+/// there. At most this many such groups are read again, linearizably, before the member is
+/// rejected.
 const CATCH_UP_GROUPS_MAX: usize = 16;
 /// Groups that are read concurrently while candidates are looked up one by one.
 const GROUPS_PER_LOOKUP_ROUND: usize = 256;
@@ -45,9 +52,9 @@ pub(super) fn register_queries(server: &QueryServer) {
 
 /// Returns whether `other` is `user` or a contact of `user`.
 ///
-/// Blocks are always read linearizably. Otherwise, a contact found in monotonic reads counts even if
-/// catching up failed; `false` needs linearizable reads. The user's conversation list, which may be
-/// long, is read at most once.
+/// Blocks are always read linearizably. For the other data, monotonic reads are enough to return
+/// `true`, even if a read barrier has failed. Returning `false` always needs linearizable reads.
+/// The user's conversation list, which may be long, is read at most once.
 ///
 /// # Errors
 /// If a read that the answer needs failed.
@@ -75,7 +82,8 @@ pub async fn is_contact(
         return Ok(true);
     }
     barrier.map_err(|error| problems::from_route(&error))?;
-    // `other` may just have written in a shared group through another node.
+    // Read the groups in which `other` looked passive again, linearizably. `other` may just have
+    // written in one of them through another node.
     let groups = std::mem::take(&mut search.groups_to_recheck);
     let (found, _) = search.visit_groups(shards, Recency::Linearizable, user, &groups).await;
     match search.failure {
@@ -88,16 +96,19 @@ pub async fn is_contact(
 /// groups once, however many candidates there are.
 #[derive(Debug)]
 pub struct ContactSearch {
-    /// The candidates who have not been found yet, except those whose result a failed read left open.
+    /// The candidates who have not been found to be contacts yet. It excludes those whose result is
+    /// unknown because a read failed.
     candidates: BTreeSet<UserId>,
-    /// Those of them who are not known to hide their presence or to have blocked the user.
+    /// The subset of `candidates` who are not known to hide their presence or to have blocked the
+    /// user.
     undecided: BTreeSet<UserId>,
     has_visited_direct: bool,
     /// The last group that was visited.
     cursor: Option<ConversationId>,
     /// Some of the shared groups in which a candidate was passive.
     groups_to_recheck: Vec<ConversationId>,
-    /// Whether a group could not be read. Any undecided candidate may be a contact through it.
+    /// Whether a group could not be read. If so, any undecided candidate might be a contact through
+    /// that group.
     has_skipped_group: bool,
     /// Why the latest failed read failed.
     failure: Option<Problem>,
@@ -212,7 +223,8 @@ impl ContactSearch {
                 Err(problem) => {
                     self.has_skipped_group = true;
                     self.failure = Some(problem);
-                    // Counted, so that failed reads end a step too.
+                    // Count a failed read as one row, so that a step also ends when its reads keep
+                    // failing.
                     rows += 1;
                     continue;
                 }
@@ -227,7 +239,8 @@ impl ContactSearch {
         (self.decide(shards, active).await, rows)
     }
 
-    /// Returns those of the `active` members of shared conversations who show their presence.
+    /// Returns the users in `active` who do not hide their presence, and so are contacts. `active`
+    /// holds candidates who are active members of a shared conversation.
     async fn decide(&mut self, shards: &Shards, active: Vec<UserId>) -> Vec<UserId> {
         let hidden = read_each(shards, Recency::Monotonic, &ReadHidesPresence {}, &active).await;
         let mut contacts = Vec::new();
@@ -245,8 +258,8 @@ impl ContactSearch {
         contacts
     }
 
-    /// Reports `user` neither as a contact nor as a non-contact, because their block or their setting
-    /// could not be read.
+    /// Leaves the result for `user` unknown, because their block or their presence setting could
+    /// not be read. They are reported neither as a contact nor as a non-contact.
     fn leave_open(&mut self, user: &UserId, problem: Problem) {
         self.undecided.remove(user);
         self.candidates.remove(user);
@@ -254,7 +267,8 @@ impl ContactSearch {
     }
 }
 
-/// Reads what the direct conversation with `viewer` says about another user.
+/// Reads whether another user has acted in their direct conversation with `viewer`, and whether
+/// they have blocked `viewer`.
 #[derive(Clone, Serialize, Deserialize)]
 struct ReadDirectRelation {
     viewer: UserId,
@@ -299,7 +313,7 @@ struct ReadSharedMembers {
 struct SharedMembers {
     /// The candidates who have acted in the group.
     active: Vec<UserId>,
-    /// Whether a candidate is a member who has not.
+    /// Whether any candidate is a member who has not acted in the group.
     has_passive: bool,
     rows_read: usize,
 }

@@ -1,5 +1,8 @@
 //! Computes the delivery status of messages: whether they were delivered and read and, in groups,
-//! by how many members. A channel has no receipts, so its messages keep the status of a new one.
+//! by how many members.
+//!
+//! A channel has no receipts, so its messages always have the status of a message that was just
+//! sent.
 
 use chat::{ConversationKind, ConversationView, Message, ReceiptWatermarks, Seq, UserId};
 use proto::DeliveryStatus;

@@ -1,7 +1,8 @@
-//! Determines after which message a device starts in a conversation.
+//! Determines the seq after which a new device starts receiving messages in a conversation.
 //!
-//! A sign-in normally stores that seq. If no replica of the conversation answered, it stores a
-//! marker, and each connection derives the seq from the time of the sign-in.
+//! The device's sign-in normally stores that seq. If no replica of the conversation answered at
+//! that time, the sign-in stores a marker instead. Each connection of the device then derives the
+//! seq from the time of the sign-in.
 
 use chat::{ConversationId, Device, Seq, Timestamp, UserId};
 use serde::{Deserialize, Serialize};
@@ -10,11 +11,12 @@ use store::StoreError;
 use super::MessageRange;
 use crate::state::ShardReader;
 
-/// The leaders of two shards timestamp the sign-in and the messages. Their clocks count as agreeing
-/// up to this difference (decision 0057).
+/// The sign-in and the messages are timestamped by the leaders of two different shards. Their
+/// clocks are assumed to differ by at most this much (decision 0057).
 const CLOCK_SKEW_MAX_MS: u64 = 5_000;
 
-/// What the user's shard knows of a device's start in one conversation.
+/// What the user's shard has recorded about where a device starts receiving messages in one
+/// conversation.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct DeviceStart {
     /// The result of [`Device::start_seq`].
@@ -23,13 +25,14 @@ pub struct DeviceStart {
 }
 
 impl DeviceStart {
-    /// Takes the result of [`Device::start_seq`], and when that device signed in.
+    /// Creates the start from `stored`, which is the result of [`Device::start_seq`], and the time
+    /// at which that device signed in.
     pub fn new(stored: Seq, signed_in_at: Timestamp) -> Self {
         Self { stored, signed_in_at }
     }
 
-    /// Returns the seq after which the device of `user` starts in conversation `id`, which ends at
-    /// `last_seq`. Reads rows only if the sign-in could not.
+    /// Returns the seq after which the device of `user` starts in conversation `id`, whose last
+    /// message is `last_seq`. It reads rows only if the sign-in could not determine that seq.
     ///
     /// # Errors
     /// On a storage error.
@@ -54,8 +57,11 @@ impl DeviceStart {
 }
 
 impl ShardReader {
-    /// Returns the last message of a conversation that is older than `at`, or 0. Times never decrease
-    /// within a conversation, so this is a binary search. Expired messages count as older.
+    /// Returns the seq of the conversation's last message that is older than `at`, or 0 if there is
+    /// none.
+    ///
+    /// Message times never decrease within a conversation, so this is a binary search. Expired
+    /// messages count as older than `at`.
     pub fn last_seq_before(&self, id: ConversationId, at: Timestamp) -> Result<Seq, StoreError> {
         let Some(head) = self.head(id)? else { return Ok(Seq(0)) };
         let mut low = head.expired.0;

@@ -1,6 +1,7 @@
 //! Looks up users and names, and falls back to a linearizable read when the answer may be stale.
 //!
-//! Users and names are never deleted, so only their absence needs confirming.
+//! The records of users and names are never deleted, so one that a stale replica finds certainly
+//! exists. Only an answer of "not found" needs to be confirmed.
 
 use std::time::Duration;
 
@@ -16,11 +17,13 @@ use crate::routing::router::RouteError;
 
 /// Every node must reject a session within this time after it has ended.
 const REVOCATION_DELAY_MAX: Duration = Duration::from_secs(5);
-/// A session or an API key is accepted from state that was known to be up to date at most this
-/// long ago.
+/// A node accepts a session or an API key only if its copy of the relevant state was known to be up
+/// to date at most this long ago.
 pub const SESSION_STALENESS_MAX: Duration = Duration::from_secs(4);
-/// How long to retry without a quorum before rejecting the client. A node that was busy for half a
-/// second considers its peers dead until their next heartbeat, although it is not partitioned.
+/// How long the node retries while there seems to be no quorum, before it rejects the client.
+///
+/// The quorum may not really be lost: a node that was busy for half a second considers its peers
+/// dead until their next heartbeat, although it is not partitioned.
 pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_millis(800);
 const _: () = assert!(
     SESSION_STALENESS_MAX.as_millis() + QUORUM_TIMEOUT.as_millis()
@@ -45,7 +48,7 @@ pub async fn find_account(shards: &Shards, user: &UserId) -> Result<Option<Accou
     shards.user(user).await
 }
 
-/// What has a name. Users and groups share one namespace.
+/// The kind of thing that a name belongs to. Users and groups share one namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum NameOwner {
     User,
@@ -61,7 +64,8 @@ impl Query for ResolveName {
     const NAME: &'static str = "resolve_name";
     type Output = Option<NameOwner>;
 
-    /// A group is in the slot that a user of the same name would be in.
+    /// A group is stored in the same slot as a user of the same name would be, so one shard can
+    /// answer for both.
     fn slot(&self) -> u16 {
         self.name.slot()
     }
@@ -78,7 +82,8 @@ pub(super) fn register_queries(server: &QueryServer) {
     server.register::<ResolveName>();
 }
 
-/// Returns whether a user or a group has exactly this name. `None` is as recent as `recency` demands.
+/// Returns whether exactly this name belongs to a user or to a group. A result of `None` is
+/// confirmed by a read at `recency`.
 ///
 /// # Errors
 /// If the name's shard is unavailable.

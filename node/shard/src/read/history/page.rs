@@ -24,7 +24,8 @@ use crate::state::ShardReader;
 pub(super) struct ReadPage {
     pub(super) user: UserId,
     pub(super) id: ConversationId,
-    /// Whether the user named a peer or a group. A missing conversation is then an empty one.
+    /// Whether the request identified the conversation by the name of a peer or a group. If so, a
+    /// conversation that does not exist is treated as empty.
     pub(super) is_named: bool,
     pub(super) position: PagePosition,
     pub(super) limit: usize,
@@ -36,7 +37,7 @@ pub(super) struct ReadPage {
 #[derive(Serialize, Deserialize)]
 pub(super) struct PageWithStatuses {
     pub(super) page: HistoryPage,
-    /// Empty unless they were asked for.
+    /// The delivery statuses of the page's messages. Empty unless the query asked for them.
     pub(super) statuses: DeliveryStatuses,
 }
 
@@ -99,8 +100,9 @@ impl Query for ReadChanges {
         }
         let after = self.after.max(ChangeNumber(visible.changes_from.0.saturating_sub(1)));
         let mut changes = read_change_page(shard, self.id, after, self.limit)?;
-        // Membership was checked against the head, so drop changes applied since: the reader may
-        // have been removed by then.
+        // The reader's membership was checked when the conversation's head was read. Drop the
+        // changes that were applied after that, because the reader may have been removed before
+        // they happened.
         changes.retain(|change| change.number <= visible.last_change);
         let last = changes.last().map(|change| change.number);
         let next = last.filter(|last| *last < visible.last_change);
@@ -183,7 +185,8 @@ impl PageReader<'_> {
         let mut messages: Vec<Message> = older.messages.into_iter().take(older_count).collect();
         messages.reverse();
         messages.extend(newer.messages.into_iter().take(limit - older_count));
-        // Messages may have expired between the two scans, and a page must not skip any.
+        // Messages may have expired between the two scans, leaving a gap. A page must not skip any
+        // message, so keep only the messages after the gap.
         if let Some(gap) = messages.windows(2).position(|pair| pair[0].seq.next() != pair[1].seq) {
             messages.drain(..=gap);
         }
@@ -194,8 +197,10 @@ impl PageReader<'_> {
         self.page_of(messages, patches, hidden)
     }
 
-    /// Builds the page of `messages`, which are ascending and above `after`. If it starts later,
-    /// it also reports the messages before it that have expired since the head was read.
+    /// Builds the page of `messages`, which are in ascending order and above `after`.
+    ///
+    /// If the first message does not directly follow `after`, the messages in between may have
+    /// expired since the head was read. The page then reports those as expired too.
     fn page_of(
         &self,
         messages: Vec<Message>,
@@ -274,8 +279,8 @@ impl VisibleHistory {
         let id = MessageId::parse(name).map_err(|error| invalid(format!("{field} {error}")))?;
         let matches =
             replica.dedup_records(self.id, &id).map_err(|error| problems::from_store(&error))?;
-        // Expired messages still resolve, so that a client that read up to one can continue after
-        // it.
+        // The id of an expired message still resolves to its seq. A client that had read up to that
+        // message can therefore continue after it.
         let mut candidates = matches.iter().filter(|(_, found)| found.seq() >= self.expired.0);
         match (candidates.next(), candidates.next()) {
             (Some((_, found)), None) => Ok(found.seq()),

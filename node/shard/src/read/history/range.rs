@@ -16,9 +16,11 @@ pub enum Direction {
 pub struct MessageRange {
     /// The exclusive lower bound.
     pub after: Seq,
-    /// The exclusive upper bound. A read on behalf of a user must stop where the conversation ended
-    /// when their membership was checked. Later messages may postdate their removal, and installing
-    /// a snapshot writes the messages first.
+    /// The exclusive upper bound.
+    ///
+    /// A read on behalf of a user must stop at the message that was the last one when their
+    /// membership was checked. Later messages may have been sent after the user was removed. Also,
+    /// installing a snapshot writes the messages before the other rows.
     pub before: Option<Seq>,
     /// The most messages to read.
     pub limit: usize,
@@ -40,9 +42,11 @@ impl MessageRange {
     }
 }
 
-/// Returns the first change that `member` may see. In a group that hides history from before
-/// joining, that is the change that added them. Later changes to earlier messages must still be
-/// hidden.
+/// Returns the number of the first change that `member` may see. In a group that hides history from
+/// before joining, that is the change that added them.
+///
+/// A later change may concern a message from before they joined. The caller must still hide such
+/// changes.
 pub fn changes_visible_from(kind: &ConversationKind, member: &Member) -> ChangeNumber {
     match kind {
         ConversationKind::Group { history: HistoryVisibility::SinceJoin, .. } => {

@@ -17,7 +17,8 @@ use crate::state::ShardReader;
 pub const PAGE_BYTES_MAX: usize = 512 << 10;
 /// The size limit of a scan that returns little, such as a count.
 pub(crate) const SCAN_BYTES_MAX: usize = 4 << 20;
-/// Rows read at once, and so the most that a scan reads beyond its size limit.
+/// How many rows are read at once. A scan therefore reads at most this many rows beyond its size
+/// limit.
 pub(super) const ROWS_PER_STEP: usize = 16;
 
 /// Returns about how many bytes the content of a message takes in a response.
@@ -58,15 +59,15 @@ impl PageSize {
         Self { bytes_max, bytes: None }
     }
 
-    /// Returns whether an item of this size still fits. The first always does, and none does after
-    /// one that did not.
+    /// Adds an item of this size if it still fits, and returns whether it did. The first item
+    /// always fits. Once an item has been refused, all later ones are refused too.
     pub fn try_add(&mut self, item_bytes: usize) -> bool {
         let total = self.bytes.unwrap_or(0) + item_bytes;
         self.bytes.replace(total).is_none() || total <= self.bytes_max
     }
 }
 
-/// The first messages of a range, in its direction.
+/// The result of a scan: the first messages of a range, in the range's direction.
 #[derive(Default)]
 pub struct MessageScan {
     /// The messages that were read.
@@ -88,8 +89,8 @@ impl MessageScan {
         Self::read_with(replica, id, range, false, bytes_max, |it, _| stored_bytes(it))
     }
 
-    /// Reads as much of `range`, with patches, as takes `bytes_max` bytes in a response.
-    /// `has_patches` is that of the conversation's head.
+    /// Reads messages of `range` with their patches, until they would take `bytes_max` bytes in a
+    /// response. The caller takes `has_patches` from the conversation's head.
     pub fn read_page(
         replica: &ShardReader,
         id: ConversationId,
@@ -114,7 +115,8 @@ impl MessageScan {
             let limit = ROWS_PER_STEP.min(range.limit - scan.messages.len());
             let step = replica.messages(id, MessageRange { limit, ..range })?;
             let is_last_step = step.len() < limit;
-            // Messages have expired since the last step, and a page must not skip any.
+            // A gap means that messages have expired since the last step. Stop here, because a page
+            // must not skip any message.
             if let Some((last, next)) = scan.messages.last().zip(step.first())
                 && last.seq.0.abs_diff(next.seq.0) > 1
             {
@@ -138,7 +140,8 @@ impl MessageScan {
     }
 }
 
-/// Returns the first message of `range` that satisfies `is_match`, within `SCAN_BYTES_MAX`.
+/// Returns the first message of `range` that satisfies `is_match`. It gives up after reading
+/// `SCAN_BYTES_MAX` bytes.
 pub fn find_message(
     replica: &ShardReader,
     id: ConversationId,

@@ -1,9 +1,12 @@
-//! Counts the messages that one user has sent in a conversation, from that user's own rows.
+//! Counts the messages that one user has sent in a conversation, by reading only that user's rows.
 //!
 //! Send counters ([`SenderState`] rows) are keyed by device, so the user's own shard supplies the
 //! devices to look up: those signed in, those signed out but not yet cleaned up, and
-//! [`DeviceId::backend`]. A device is missed until that read sees its sign-in. The counts serve receipts,
-//! which a channel does not have, so its [author rows](chat::ChannelAuthor) are not read.
+//! [`DeviceId::backend`]. A new device is not counted until the read of the user's shard sees its
+//! sign-in.
+//!
+//! The counts are used for receipts. A channel has no receipts, so its [author
+//! rows](chat::ChannelAuthor) are not read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +19,8 @@ use store::StoreError;
 use super::view_of_loaded;
 use crate::state::ShardReader;
 
-/// Returns the devices of `user` that may have send counters, or `None` if so many have ended that
-/// some may be forgotten. Reads the user's shard.
+/// Returns the devices of `user` that may have send counters, from the user's shard. Returns `None`
+/// if so many devices have ended that the shard may have forgotten some.
 ///
 /// # Errors
 /// On a storage error.
@@ -39,7 +42,8 @@ pub fn device_ids(
 /// The number of messages that one user has sent in a conversation, by device.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SendCounters {
-    /// The order number of each device's last message, which is how many it has sent.
+    /// The order number of each device's last message. It equals the number of messages that the
+    /// device has sent.
     last_orders: BTreeMap<DeviceId, OrderNumber>,
     /// The totals of the devices whose rows were removed.
     ended: MemberHistory,
@@ -47,8 +51,10 @@ pub struct SendCounters {
 
 impl SendCounters {
     /// Returns the conversation's view for `user`, and their counters as of that view. `devices`
-    /// comes from [`device_ids`]. Loads the whole conversation without it, if the conversation stores
-    /// no receipt summary, or if its rows change during the read.
+    /// comes from [`device_ids`].
+    ///
+    /// It falls back to loading the whole conversation if `devices` is `None`, if the conversation
+    /// stores no receipt summary, or if its rows change during the read.
     ///
     /// # Errors
     /// On a storage error.

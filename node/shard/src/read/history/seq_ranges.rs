@@ -4,11 +4,12 @@
 use chat::Seq;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of ranges. Beyond it the two closest are merged, which only causes redundant
-/// updates for the messages between them.
+/// Maximum number of ranges. If there are more, the two closest ranges are merged. The only cost is
+/// redundant status updates for the messages that lay between them.
 const RANGES_MAX: usize = 8;
 
-/// Disjoint ranges in ascending order. Each excludes its first seq and includes its second.
+/// Disjoint ranges in ascending order. A pair `(from, to)` stands for the seqs after `from`, up to
+/// and including `to`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeqRanges(Vec<(Seq, Seq)>);
 

@@ -1,9 +1,8 @@
 //! Counts a user's unread messages, and finds how far a conversation has been delivered to them.
 //!
-//! There is one rule. A message is unread if it is [news](ConversationView::news_after) to the user,
-//! follows their read position, and [notifies](chat::Message::notifies) them. The
-//! [unread index](UnreadBlock) is read newest first, so a count is exact unless it says that it
-//! stopped early.
+//! A message is unread if it is [news](ConversationView::news_after) to the user, follows their
+//! read position, and [notifies](chat::Message::notifies) them. The [unread index](UnreadBlock) is
+//! read newest first. A count is exact unless the result says that counting stopped early.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -19,14 +18,19 @@ use super::scan::find_message;
 use super::{Direction, MessageRange};
 use crate::state::ShardReader;
 
-/// The blocks of one scan: enough for [`UNREAD_MAX`] consecutive messages.
+/// How many blocks of the unread index one scan reads: enough to cover [`UNREAD_MAX`] consecutive
+/// messages.
 const BLOCKS_PER_SCAN: u64 = UNREAD_MAX / chat::UNREAD_BLOCK_SEQS + 2;
-/// The most scans of one count. They pass about 16,000 messages, including the user's own.
+/// The most scans for one count. Together they cover about 16,000 messages, including the user's
+/// own.
 const SCANS_MAX: usize = 16;
-/// The most scans in search of a mention to notify of. A channel repeats that search for each member after each
-/// post, and does so soon after it, so about 1,000 messages are enough.
+/// The most scans when searching for a mention that needs a notification.
+///
+/// In a channel, that search runs for each member soon after each post. The mention is therefore
+/// recent, and one scan, which covers about 1,000 messages, is enough.
 const MENTION_SCANS_MAX: usize = 1;
-/// The most messages of the user that are passed in search of one from someone else.
+/// The most of the user's own messages that are skipped while searching for a message from someone
+/// else.
 const OWN_MESSAGES_MAX: usize = 1000;
 
 /// A user's unread messages in one conversation.
@@ -43,10 +47,13 @@ pub struct UnreadMessages {
 /// How far [`unread_messages`] looks for mentions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MentionSearch {
-    /// Among the counted messages.
+    /// Searches only the messages that are counted as unread.
     Counted,
-    /// Also beyond [`UNREAD_MAX`], which costs up to 16 times as much. This is for users who are notified only of
-    /// mentions: they leave a busy conversation unread, and a mention must not drop out of their badge.
+    /// Also searches beyond the newest [`UNREAD_MAX`] unread messages, which costs up to 16 times
+    /// as much.
+    ///
+    /// This is for users who are notified only of mentions. Such users leave a busy conversation
+    /// unread, and an older mention must still be included in their badge count.
     Deep,
 }
 
@@ -101,7 +108,10 @@ pub fn unread_messages(
 }
 
 /// Returns the newest message in `seqs` that [notifies](chat::Message::notifies) anyone and is not
-/// from one of `ignored`. It reads no bodies, and returns `None` if the newest 16,000 or so have none.
+/// from one of `ignored`.
+///
+/// It reads no message bodies. It searches only the newest 16,000 or so messages, and returns
+/// `None` if none of them matches.
 ///
 /// # Errors
 /// On a storage error.
@@ -114,7 +124,8 @@ pub fn newest_notifying(
     newest_matching(replica, id, seqs, SCANS_MAX, |item| !ignored.contains(&item.sender()))
 }
 
-/// Like [`newest_notifying`], but only of the messages that mention `user`, and among the newest 1,000 or so.
+/// Like [`newest_notifying`], but considers only messages that mention `user`, and searches only
+/// the newest 1,000 or so.
 ///
 /// # Errors
 /// On a storage error.
@@ -129,8 +140,11 @@ pub fn newest_mention(
     newest_matching(replica, id, seqs, MENTION_SCANS_MAX, is_match)
 }
 
-/// Returns whether `user` has deleted the conversation for themselves, and nobody has written since. A change of
-/// keys, or an encrypted reaction, does not bring it back. `view` must have been read for `user`.
+/// Returns whether `user` has deleted the conversation for themselves, and nobody has written in it
+/// since.
+///
+/// A change of encryption keys or an encrypted reaction does not count as writing, so the
+/// conversation stays hidden. `view` must have been read for `user`.
 ///
 /// # Errors
 /// On a storage error.
@@ -155,7 +169,7 @@ fn newest_matching(
 ) -> Result<Option<Seq>, StoreError> {
     let first_block = UnreadBlock::number_of(*seqs.start());
     let mut end = UnreadBlock::number_of(*seqs.end()) + 1;
-    // The newest block alone nearly always decides.
+    // Read only the newest block first, because it nearly always contains the answer.
     for blocks in std::iter::once(1).chain(std::iter::repeat_n(BLOCKS_PER_SCAN, scans_max)) {
         if seqs.is_empty() || end == first_block {
             break;
@@ -173,9 +187,10 @@ fn newest_matching(
     Ok(None)
 }
 
-/// Returns the seq up to which some device of `user` has received the conversation, or its last seq
-/// if no message from another user is undelivered, as in any channel. `view` must have been read for
-/// `user`.
+/// Returns the seq up to which some device of `user` has received the conversation.
+///
+/// If all messages from other users have been delivered, it returns the conversation's last seq. In
+/// a channel, it always returns the last seq. `view` must have been read for `user`.
 ///
 /// # Errors
 /// On a storage error.
@@ -190,7 +205,7 @@ pub fn delivered_up_to(
     let Some(visible_from) = visible_from else { return Ok(last) };
     let delivered = view.user_progress(user).delivered.max(Seq(visible_from.0 - 1));
     let mut own = 0;
-    // The newest message alone nearly always decides.
+    // Read only the newest message first, because that is nearly always enough.
     for limit in [1, OWN_MESSAGES_MAX] {
         let direction = Direction::NewestFirst;
         let range = MessageRange { after: delivered, before: Some(last.next()), limit, direction };

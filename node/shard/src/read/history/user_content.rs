@@ -1,4 +1,4 @@
-//! Reads what one user has left across conversations, a page at a time, for exports and erasure.
+//! Reads one user's content in all their conversations, a page at a time, for exports and erasure.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,8 @@ use crate::read::query::{LocalShard, Query, QueryError, QueryServer, Recency, Sh
 
 /// Conversation ids read at once.
 const CONVERSATIONS_PER_PAGE: usize = 256;
-/// Messages read at once: at most 16 MiB, unless they are handshakes.
+/// How many messages are read at once. Together they take at most 16 MiB, unless they are MLS
+/// handshakes, which can be larger.
 const MESSAGES_PER_PAGE: usize = 128;
 
 pub(super) fn register_queries(server: &QueryServer) {
@@ -140,7 +141,7 @@ pub struct SentMessages {
     after: Seq,
     last_seq: Seq,
     has_patches: bool,
-    /// An upper bound on the sender's messages after `after`.
+    /// An upper bound on the number of messages that the sender has sent after `after`.
     remaining: u64,
 }
 
@@ -183,7 +184,7 @@ impl SentMessages {
 #[derive(Serialize, Deserialize)]
 pub struct SentStep {
     page: SentPage,
-    /// The rest of the scan.
+    /// The state with which the next step continues the scan.
     rest: SentMessages,
 }
 

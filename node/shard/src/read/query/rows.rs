@@ -1,5 +1,5 @@
 //! Queries that each make one call of `ShardReader`, for callers that need a single row or range.
-//! Code that reads several of one shard defines a query of its own.
+//! Code that needs several reads of one shard defines a query of its own.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ macro_rules! row_queries {
             }
 
             impl Shards {
-                /// Reads this from any replica, as the `ShardReader` method of the same name does.
+                /// Runs the `ShardReader` method of the same name on any replica of the shard.
                 pub async fn $method(
                     &self,
                     $($arg: argument!($pass, type $type)),+
@@ -47,14 +47,16 @@ macro_rules! row_queries {
             }
         )+
 
-        /// Answers these queries for other nodes.
+        /// Registers this module's queries with `server`, so that this node answers them for other
+        /// nodes.
         pub fn register_queries(server: &QueryServer) {
             $(server.register::<$query>();)+
         }
     };
 }
 
-/// Expands to an argument's type, to the value that a query stores, or to the one that it passes on.
+/// Expands one argument of a row query to one of three forms: its type in the method's signature,
+/// the value that the query stores, or the value that the query passes to `ShardReader`.
 macro_rules! argument {
     (copied, type $type:ty) => {
         $type

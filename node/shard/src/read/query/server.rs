@@ -32,7 +32,7 @@ pub struct QueryServer {
 }
 
 impl QueryServer {
-    /// Starts answering read barriers.
+    /// Creates the server, which at once starts answering other nodes' requests for read barriers.
     pub fn start(
         shards: Shards,
         local: LocalShards,
@@ -43,7 +43,7 @@ impl QueryServer {
         #[cfg(feature = "testing")]
         {
             rpc::schema::record::<RequestHeader, ResponseHeader>(READ_BARRIER);
-            // Every query has these headers too, and this result around its output.
+            // Every query also uses these headers, and wraps its output in this `Result`.
             rpc::schema::record::<RequestHeader, Result<(), Problem>>("(any query)");
         }
         server.register_encoded(READ_BARRIER, |_, _| Some(async { Some(Bytes::new()) }.boxed()));
@@ -89,7 +89,8 @@ impl QueryServer {
         });
     }
 
-    /// `answer` returns `None` if it cannot decode the request.
+    /// Registers `answer` as the handler of the encoded request `name`. `answer` returns `None` if
+    /// it cannot decode the request.
     fn register_encoded(
         &self,
         name: &'static str,
@@ -111,7 +112,8 @@ impl QueryServer {
         };
         let answering = answer(body, shard.clone()).ok_or_else(malformed)?;
         let (result, cpu_time) = cost::measure(answering).await;
-        // This fails if the replica was released, which may also have failed the query.
+        // `stored_index` fails if the replica was released meanwhile. The release may also have
+        // made the query fail, so the query's result cannot be trusted in that case.
         let (Some(result), Ok(index)) = (result, shard.stored_index(shard.group())) else {
             return Ok(rpc::encode(&ResponseHeader::Unavailable));
         };

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use store::StoreError;
 use store::tables::{Batch, Direction, KeyRange, PendingCheckpoint, Row, RowView, Tables};
 
-/// The rows of `slots`, and those that belong to no slot, until `released` is set.
+/// A view of the tables that can read the rows of `slots` and the rows that belong to no slot. Once
+/// `released` is set, all reads fail.
 pub(super) struct LocalTables {
     tables: Arc<dyn Tables>,
     slots: Range<u16>,
@@ -24,8 +25,10 @@ impl LocalTables {
         Self { tables, slots, released }
     }
 
-    /// Returns `rows` if the shard holds `key`. This is checked after the read, because a replica
-    /// is released before its rows are deleted.
+    /// Returns `rows` if the shard holds `key`.
+    ///
+    /// The check runs after the read. A replica is released before its rows are deleted, so if it
+    /// is still not released after the read, the read cannot have seen the deletion.
     fn check<T>(&self, key: &[u8], rows: T) -> Result<T, StoreError> {
         let slot = slot_of(key);
         let is_local = self.slots.contains(&slot) || slot >= chat::SLOTS;

@@ -34,8 +34,8 @@ pub fn encode_failure(error: &ProposeError) -> ForwardFailure {
         ProposeError::Overloaded { retry_after } => {
             ForwardFailure { retry_after_ms: millis(*retry_after), ..with_code("overloaded") }
         }
-        // Encoded as `overloaded` with a node id, so that older releases also understand it and
-        // wait at least as long before retrying.
+        // Low disk space is encoded as `overloaded` plus the id of the node. Older releases then
+        // understand the failure too, and wait at least the suggested delay before retrying.
         ProposeError::LowDiskSpace { node } => ForwardFailure {
             leader: node.0,
             retry_after_ms: millis(LOW_DISK_RETRY_DELAY),

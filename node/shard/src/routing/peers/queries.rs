@@ -1,5 +1,5 @@
-//! The uses of the `NodeInfo` request: bootstrap status, supported feature levels and round-trip
-//! probes.
+//! Uses the `NodeInfo` request to ask a peer for its bootstrap status and its supported feature
+//! levels, and to measure the round-trip time to it.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Charges a proposer what the leader reports for applying its command.
+//! Charges the proposer of a command for the cost of applying it, as reported by the leader.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,14 +13,15 @@ use tokio::runtime::Handle;
 
 pub(super) type ProposeFuture = BoxFuture<'static, Result<Bytes, ProposeError>>;
 
-/// Charges `budget` when `response` arrives, even if the returned future has been dropped.
-/// Otherwise a client could disconnect instead of paying.
+/// Charges `budget` for applying the command when `response` arrives, even if the returned future
+/// has been dropped. Otherwise a client could avoid the charge by disconnecting.
 pub(super) fn charge(budget: Arc<Budget>, response: ProposeFuture) -> ProposeFuture {
     let charged = response.inspect_ok(move |bytes| budget.charge_cpu(proto::decode_cost(bytes)));
     Box::pin(DetachOnDrop(Some(charged)))
 }
 
-/// Leaves an unfinished future to a task. The timeout of a proposal bounds the life of that task.
+/// Wraps a future. If the wrapper is dropped before the future has finished, it spawns a task that
+/// runs the future to completion. The timeout of the proposal limits how long that task lives.
 struct DetachOnDrop<F: Future<Output: Send> + Send + 'static>(Option<F>);
 
 impl<F: Future<Output: Send> + Send + Unpin> Future for DetachOnDrop<F> {

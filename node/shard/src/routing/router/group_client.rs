@@ -1,8 +1,8 @@
 //! Sends commands and reads to the leader of one group, on this node or another.
 //!
-//! The leader is named by this node's replica of the group or, for a shard that is served
-//! elsewhere, by the leader cache. The choice is made again for every attempt, so a command that
-//! waits while a replica is added or removed still finds the leader.
+//! The client learns who the leader is from this node's replica of the group or, for a shard that
+//! is served elsewhere, from the leader cache. It chooses between the two again for every attempt,
+//! so a command that waits while a replica is added or removed still finds the leader.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -24,8 +24,8 @@ use crate::routing::peers::{PeerClient, record_failure};
 pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Delay before retrying after the presumed leader responded that it is not the leader.
 const NOT_LEADER_DELAY: Duration = Duration::from_millis(20);
-/// How often to check, while waiting for a leader, that a quorum is still reachable. A partitioned
-/// node loses its peers one at a time.
+/// How often to check, while waiting for a leader, that a quorum is still reachable. One check is
+/// not enough, because a partitioned node notices the loss of its peers one at a time.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The error for a group without a leader. The retry delay is about one failover.
 pub const UNAVAILABLE: RouteError =
@@ -132,7 +132,7 @@ pub(crate) struct GroupClient {
     node: NodeId,
     peers: PeerClient,
     destination: Destination,
-    /// Pays for applying a shard's command.
+    /// The budget that is charged for applying a command in a shard.
     budget: Option<Arc<Budget>>,
 }
 
@@ -143,7 +143,7 @@ enum Destination {
     Shard(GroupId, LeaderCache),
 }
 
-/// What names the leader for one attempt.
+/// Where one attempt looks up the leader: in the local replica or in the leader cache.
 enum LeaderView<'a> {
     Replica(Group),
     Cache(GroupId, &'a LeaderCache),
@@ -203,7 +203,8 @@ impl GroupClient {
         }
     }
 
-    /// Makes the next command look the leader up again, unless `error` shows that `target` leads.
+    /// Makes the next command look the leader up again, unless `error` shows that `target` is still
+    /// the leader.
     fn report_failure(&self, target: LeaderTerm, error: &ProposeError) {
         let leads =
             matches!(error, ProposeError::Overloaded { .. } | ProposeError::LowDiskSpace { .. });
@@ -212,8 +213,9 @@ impl GroupClient {
         }
     }
 
-    /// Submits `command` and resolves to its encoded outcome. It is enqueued before this returns if
-    /// `ticket` allows. Stops waiting for a leader at `deadline`.
+    /// Submits `command` and resolves to its encoded outcome. Unless `ticket` makes the command
+    /// wait for earlier ones, it is enqueued before this returns. Stops waiting for a leader at
+    /// `deadline`.
     pub(crate) fn submit(
         self,
         ticket: Arc<OrderTicket>,
@@ -265,9 +267,13 @@ impl GroupClient {
     /// quorum is lost.
     async fn wait_for_leader(&self, hint: Option<NodeId>, deadline: Instant) -> bool {
         if matches!(self.view(), LeaderView::Replica(_)) {
-            // A leader hint may be newer than the replica's view, so retry sooner. Still wait
-            // briefly, or two nodes that each take the other for the leader would spin. The cache
-            // needs no pause: it has forgotten the leader, and limits its own lookups.
+            // Pause before retrying. If the rejection named a leader (`hint`), that may be newer
+            // than what the local replica knows, so the pause is shorter. Some pause is still
+            // needed: if two nodes each believe the other to be the leader, the retries would
+            // otherwise spin.
+            //
+            // The leader cache needs no pause. It has already forgotten the failed leader, and it
+            // rate limits its own lookups.
             let delay = if hint.is_some() { NOT_LEADER_DELAY / 4 } else { NOT_LEADER_DELAY };
             tokio::time::sleep(delay).await;
         }
@@ -289,7 +295,8 @@ impl GroupClient {
                     let _ = tokio::time::timeout_at(check_at, found).await;
                 }
                 LeaderView::Cache(group, leaders) => {
-                    // Boxed, so that the future of every command does not grow by a lookup.
+                    // Boxed, so that the lookup's state does not enlarge the future of every
+                    // command.
                     let lookup = Box::pin(leaders.look_up(group, hint));
                     let _ = tokio::time::timeout_at(deadline, lookup).await;
                 }

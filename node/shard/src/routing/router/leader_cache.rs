@@ -1,8 +1,9 @@
 //! Remembers the leaders of the shards that this node does not serve.
 //!
-//! A leader is remembered with its term until it fails a command or becomes unreachable. The next
-//! command then asks the shard's replicas. Such a lookup has no side effects, so a replica that
-//! does not answer never makes the outcome of a command unknown.
+//! The cache keeps a leader and its term until a command sent to that leader fails, or the leader
+//! becomes unreachable. Before the next command is sent, the cache then asks the shard's replicas
+//! who leads. Unlike a command, this lookup has no side effects, so a replica that does not answer
+//! it cannot make the outcome of a command unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,8 +20,8 @@ use super::owners::SlotOwners;
 use crate::routing::peers::PeerClient;
 use crate::routing::replica_status::{self, ReplicaStatus};
 
-/// The shortest time between two lookups of one group, however many commands wait. It is also the
-/// most that a lookup adds to a failover, apart from its round trip.
+/// The shortest time between two lookups of one group's leader, however many commands are waiting.
+/// Apart from its round trip, a lookup therefore prolongs a failover by at most this much.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns a group if it runs on this node.
@@ -60,9 +61,11 @@ impl LeaderCache {
         Self(Arc::new(Shared { node, peers, owners, running, entries, learned }))
     }
 
-    /// Returns this node's replica of `group` if that knows the leader better than the cache does.
-    /// A replica that a move adds or removes may not hear from the leader, so it counts only while
-    /// it is the leader itself.
+    /// Returns this node's replica of `group` if it is a better source for the current leader than
+    /// the cache.
+    ///
+    /// A replica that a shard move is adding or removing may not hear from the leader, so such a
+    /// replica is returned only while it is the leader itself.
     pub(super) fn informed_replica(&self, group: GroupId) -> Option<Group> {
         let Shared { node, owners, running, .. } = &*self.0;
         let replica = running(group)?;
@@ -78,7 +81,8 @@ impl LeaderCache {
         LeaderTerm { group, leader: entry.leader.filter(is_usable), term: entry.term }
     }
 
-    /// Forgets a leader that has failed a command, unless a newer one is known.
+    /// Forgets the leader `failed`, at which a command has failed. Does nothing if a newer leader
+    /// is already known.
     pub(super) fn forget(&self, failed: LeaderTerm) {
         let LeaderTerm { group, leader, term } = failed;
         if let Some(entry) = self.0.entries.lock().get_mut(&group)
@@ -94,8 +98,9 @@ impl LeaderCache {
         owners.is_quorum_reachable(group, |id| id == *node || peers.is_alive(id.0))
     }
 
-    /// Asks the replicas of `group`, and the node that a rejection named as `hint`, for the leader.
-    /// If another caller has just done so, waits briefly for its result instead.
+    /// Asks the replicas of `group` who leads it. Also asks `hint`, the node that a rejection has
+    /// named as the leader. If another caller has just started a lookup, waits briefly for its
+    /// result instead.
     pub(super) async fn look_up(&self, group: GroupId, hint: Option<NodeId>) {
         let mut learned = self.0.learned.subscribe();
         let Some(known_term) = self.start_lookup(group) else {
@@ -111,7 +116,8 @@ impl LeaderCache {
             responses.push(replica_status::fetch(&self.0.peers, node, BTreeSet::from([group])));
         }
         while let Some(reports) = responses.next().await {
-            // A replica that names the leader that has just failed may not know its successor yet.
+            // Stop waiting for more reports only when one names a leader of a newer term. A replica
+            // that still names the leader that has just failed may not know of its successor yet.
             if reports.first().is_some_and(|report| self.learn(report) && report.term > known_term)
             {
                 return;

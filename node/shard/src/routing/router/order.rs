@@ -1,16 +1,19 @@
 //! Keeps the commands of one connection in order across leader changes.
 //!
-//! With a stable leader, ordering is free, because a command is enqueued there when it is
-//! submitted. But a command that a deposed leader rejects is resubmitted, and later commands must
-//! not reach the new leader before it.
+//! With a stable leader, commands stay in order without extra work, because each is enqueued at the
+//! leader when it is submitted. But a command that a deposed leader rejects is resubmitted, and
+//! later commands must not reach the new leader before it.
 //!
 //! Invariant: a command is submitted only when every earlier command for its slot has completed, or
-//! was submitted to the same leader in the same term. A new leader gets one command at a time until
-//! it has accepted one, because other nodes may learn of its leadership before it does.
+//! was submitted to the same leader in the same term.
 //!
-//! A forwarded command names the term, and is rejected in any other. It therefore does not matter
-//! how old this node's knowledge of the leader is, or whether it comes from a local replica or from
-//! the leader cache.
+//! A new leader gets one command at a time until it has accepted one. Other nodes may learn that it
+//! is the leader before it knows so itself, so it could reject an earlier command and then accept a
+//! later one.
+//!
+//! A forwarded command names the term that it is meant for, and the receiver rejects it in any
+//! other term. It therefore does not matter how old this node's knowledge of the leader is, or
+//! whether it comes from a local replica or from the leader cache.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -42,8 +45,8 @@ struct SlotQueue {
 }
 
 impl SlotQueue {
-    /// Switches to `leader`. Commands in flight at another leader may still be rejected, so they
-    /// hold back later ones again.
+    /// Switches the queue to `leader`. Commands that are in flight at the previous leader may still
+    /// be rejected, so they are moved back to `waiting`, and later commands must wait for them.
     fn switch_leader(&mut self, leader: LeaderTerm) {
         if self.leader.replace(leader) != Some(leader) {
             let at_old_leader = std::mem::take(&mut self.in_flight);
@@ -120,7 +123,8 @@ impl OrderTicket {
         let queue = state.queues.entry(self.slot).or_default();
         queue.in_flight.remove(&self.number);
         queue.waiting.entry(self.number).or_default();
-        // An earlier command may have been waiting only for this one.
+        // An earlier command that was also rejected may have been waiting only for this one to
+        // leave `in_flight`. Wake it.
         let next = queue.take_first_waker();
         drop(state);
         next.into_iter().for_each(Waker::wake);
@@ -135,7 +139,8 @@ impl Drop for OrderTicket {
         if queue.in_flight.remove(&self.number)
             && let Some(leader @ LeaderTerm { group, leader: Some(_), .. }) = queue.leader
         {
-            // A node that completed the command without rejecting it is the leader.
+            // The node completed the command without rejecting it, which confirms that it is the
+            // leader.
             confirmed_leaders.insert(group, leader);
         }
         queue.waiting.remove(&self.number);
@@ -217,8 +222,9 @@ mod tests {
         let order = CommandOrder::default();
         for _ in 0..2 {
             let [one, two] = [0; 2].map(|_| order.issue_ticket(7));
-            // The command is tried on one node after another, and a later one might find the leader
-            // first.
+            // While the leader is unknown, a command is tried on one node after another. A later
+            // command must wait, because it might otherwise reach the leader before the earlier one
+            // does.
             assert!(try_start(&one, UNKNOWN_LEADER) && !try_start(&two, UNKNOWN_LEADER));
         }
     }

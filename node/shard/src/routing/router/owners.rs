@@ -67,7 +67,7 @@ impl SlotOwners {
         *self.0.splits.lock() = splits.collect();
         let serving = config.shard_groups().map(|group| (group, config.serving_replicas(group)));
         *self.0.serving.lock() = serving.collect();
-        // Last, so that the replicas of every owner are known.
+        // Update the owners last, so that a reader that sees a new owner also finds its replicas.
         config.shards.iter().for_each(|(group, shard)| self.raise_owner(*group, &shard.slots));
         self.notify();
     }
@@ -85,8 +85,11 @@ impl SlotOwners {
         self.0.voters.lock().get(&group).into_iter().flatten().flatten().copied().collect()
     }
 
-    /// Returns `false` if neither the current nor the target voters of `group` have a reachable
-    /// majority. The cluster config does not say how far a move has got.
+    /// Returns whether a majority of the current voters of `group`, or a majority of its target
+    /// voters, is reachable.
+    ///
+    /// Either set counts, because the cluster config does not say how far a move from one set to
+    /// the other has progressed.
     pub(crate) fn is_quorum_reachable(
         &self,
         group: GroupId,
@@ -102,8 +105,10 @@ impl SlotOwners {
         self.0.serving.lock().get(&group).is_some_and(|nodes| !nodes.contains(&node))
     }
 
-    /// Records that `group` has answered a command for `slot` with `Moved`. That proves that its
-    /// split is committed, which the cluster config says only once the new group is serving.
+    /// Records that `group` has answered a command for `slot` with `Moved`.
+    ///
+    /// That answer proves that the group's split is committed. The cluster config shows the split
+    /// as done only later, once the new group is serving.
     pub(crate) fn learn_moved(&self, group: GroupId, slot: u16) {
         let split = self.0.splits.lock().get(&group).cloned();
         if let Some(split) = split.filter(|split| split.slots.contains(&slot)) {
@@ -148,8 +153,8 @@ impl SlotOwners {
     /// `rest`.
     pub fn split_off(&self, group: GroupId, rest: Range<u16>, to: GroupId, slots: Range<u16>) {
         let mut local = self.0.local.lock();
-        // Do both under the lock, so that a reader that sees the new owner does not see the old one
-        // as holder.
+        // Update the owner and the held slots under one lock. A reader that sees the new owner then
+        // cannot also see the old group as holding those slots.
         self.raise_owner(to, &slots);
         local.insert(group, rest);
         drop(local);
@@ -217,7 +222,8 @@ mod tests {
         assert_eq!((owners.owner(4), owners.owner(7)), (Some(OLD), Some(NEW)));
         assert!(!owners.holds(OLD, &(7..8)) && owners.holds(OLD, &(0..5)));
         assert!(!owners.holds(NEW, &(7..8)), "the new group has not started on this node");
-        // A cluster config from before the split, or a lagging replica.
+        // Stale information, as from a cluster config that predates the split or from a lagging
+        // replica, does not change the owner.
         owners.raise_owner(OLD, &(0..10));
         assert_eq!(owners.owner(7), Some(NEW));
         owners.raise_owner(NEWER, &(8..10));

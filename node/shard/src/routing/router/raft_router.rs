@@ -59,7 +59,8 @@ impl RaftRouter {
         Self { node, raft, peers, owners, leaders, remote, wakes: Wakes::new() }
     }
 
-    /// Submits `command` to `group`. It is enqueued before this returns if `ticket` allows.
+    /// Submits `command` to `group`. Unless `ticket` makes the command wait for earlier ones, it is
+    /// enqueued before this returns.
     fn submit_to(
         &self,
         group: GroupId,
@@ -128,7 +129,8 @@ impl RaftRouter {
         }
     }
 
-    /// Proposes `receipts` as one command. Those whose slot has moved are then submitted alone.
+    /// Proposes `receipts` as one command. Any receipt whose slot has moved to another shard is
+    /// then submitted again on its own.
     async fn propose_receipts(
         self,
         receipts: Vec<(ConversationId, Command)>,
@@ -167,7 +169,7 @@ impl RaftRouter {
         responses.into_iter().filter_map(result).collect()
     }
 
-    /// Runs a read barrier on the replica that queries of `slot` read.
+    /// Runs a read barrier on the replica that this node's queries of `slot` will read.
     async fn run_read_barrier(
         self,
         slot: u16,
@@ -187,15 +189,16 @@ impl RaftRouter {
             if matches!(self.remote.route(&read, deadline).await?, Routed::Remote(_)) {
                 return Ok(());
             }
-            // A replica that its group has removed gets no more entries, so its barrier would wait
-            // for a timeout.
+            // Stop waiting if the shard is moved off this node. A replica that was removed from its
+            // group gets no more entries, so the barrier would only end with a timeout.
             let result = tokio::select! {
                 biased;
                 result = self.try_local_barrier(slot, since, deadline) => result,
                 () = self.wait_until_not_local(slot) => Ok(false),
             };
-            // If the replica was moved away meanwhile, later queries read another one, for which
-            // neither a success nor a failure here counts.
+            // If the replica was moved away meanwhile, later queries will read a replica on another
+            // node. The result of the local barrier, whether success or failure, says nothing about
+            // that one, so try again.
             let is_local = !matches!(self.remote.local().holding(slot), Holding::NotLocal);
             if is_local && result? {
                 return Ok(());
@@ -235,9 +238,10 @@ impl RaftRouter {
         Ok(())
     }
 
-    /// Runs a read barrier on this node's replica of the owner of `slot`. Returns `false` if that
-    /// does not run here, or if the shard was split before the read index, so that the new owner
-    /// must confirm.
+    /// Runs a read barrier on this node's replica of the group that owns `slot`.
+    ///
+    /// Returns `false` if that group does not run on this node. It also returns `false` if the
+    /// shard was split before the read index, in which case the barrier must run on the new owner.
     async fn try_local_barrier(
         &self,
         slot: u16,
@@ -251,7 +255,8 @@ impl RaftRouter {
         client.read_barrier(since, deadline).await?;
         let owns =
             self.owners.holds(group, &(slot..slot + 1)) && self.owners.owner(slot) == Some(group);
-        // Later queries do not read a replica that was moved away meanwhile.
+        // Record the barrier only if the replica is still local. If it was moved away meanwhile,
+        // later queries will not read it.
         if owns && let Holding::Local(shard) = self.remote.local().holding(slot) {
             self.remote.local().record_barrier(group, shard.slots(), since);
         }

@@ -1,10 +1,12 @@
-//! Proposes the receipts of all of a node's connections together.
+//! Batches the receipts of all of a node's connections into few proposals.
 //!
-//! A message to a thousand members causes a thousand receipts, and no user waits for one. So a node
-//! proposes them at most once per [`INTERVAL`], in one command per shard. On a node that had none in
-//! the last interval, a receipt goes out at once. A busy leader may defer it for as long again.
-//! A cursor only moves forward, so a device's receipts
-//! of one kind in one conversation merge into the highest.
+//! A message to a thousand members causes a thousand receipts, and no user waits for a receipt. So
+//! a node proposes receipts at most once per [`INTERVAL`], in one command per shard. If the node
+//! had no receipts in the last interval, it sends a receipt at once. A busy leader may delay the
+//! receipt by one more interval.
+//!
+//! A cursor only moves forward. So if a device has several waiting receipts of the same kind in one
+//! conversation, they are merged into the one with the highest seq.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +31,8 @@ pub struct Receipt {
     pub conversation: ConversationId,
     /// The confirmation.
     pub command: Command,
-    /// Whether its message is known to exist. Any other may be refused, and so is not merged.
+    /// Whether the confirmed message is known to exist. If it is not, the receipt may be refused,
+    /// so it is not merged with others.
     pub is_known: bool,
 }
 
@@ -49,7 +52,8 @@ struct Waiting {
     proposer: Proposer,
 }
 
-/// The device whose receipts have merged into one.
+/// The device that submitted a queued receipt: its budget, and one reply channel for each of its
+/// receipts that were merged into the queued one.
 struct Proposer {
     budget: Option<Arc<Budget>>,
     replies: Vec<oneshot::Sender<Result<Outcome, RouteError>>>,
@@ -67,13 +71,14 @@ impl Proposer {
     }
 }
 
-/// The receipts that wait to be proposed. Each connection has a limit on its own.
+/// The receipts that wait to be proposed. The queue has no limit of its own, because each
+/// connection limits its pending receipts.
 #[derive(Default)]
 pub(super) struct ReceiptQueue {
     waiting: Vec<Waiting>,
-    /// The index in `waiting` of each receipt that later ones merge into.
+    /// For each queued receipt that later receipts can be merged into, its index in `waiting`.
     mergeable: BTreeMap<(ConversationId, ReceiptKey), usize>,
-    /// Whether a task is running that will propose them.
+    /// Whether a task is running that will propose the waiting receipts.
     is_scheduled: bool,
 }
 
@@ -98,7 +103,8 @@ async fn propose_until_idle(router: Router) {
                     part.map(|it| ((it.conversation, it.command), it.proposer)).unzip();
                 stats::RECEIPT_COMMANDS.increment(1);
                 let results = router.backend.submit_receipts(receipts);
-                // A shard without a leader must not hold up the others.
+                // Wait for the results in a separate task, so that a shard without a leader does
+                // not hold up the receipts for other shards.
                 tokio::spawn(async move {
                     for (result, proposer) in results.await.into_iter().zip(proposers) {
                         proposer.complete(result);
@@ -110,7 +116,8 @@ async fn propose_until_idle(router: Router) {
     }
 }
 
-/// Takes the waiting receipts. If there are none, the next one starts a new task.
+/// Takes the waiting receipts. If there are none, returns `None` and marks the task as ended, so
+/// that the next receipt starts a new one.
 fn take(queue: &Arc<Mutex<ReceiptQueue>>) -> Option<Vec<Waiting>> {
     let mut queue = queue.lock();
     let waiting = std::mem::take(&mut queue.waiting);
@@ -148,7 +155,8 @@ fn key_of(command: &Command) -> Option<ReceiptKey> {
     Some((*device, kind, user.clone()))
 }
 
-/// Gives `earlier` the effect of itself followed by `later`, which is of the same kind.
+/// Merges `later` into `earlier`, so that applying `earlier` has the same effect as applying both
+/// in order. Both must be of the same kind.
 fn merge(earlier: &mut Command, later: Command) {
     let raise = |seq: &mut Seq, to: Seq| *seq = to.max(*seq);
     match (earlier, later) {
@@ -156,7 +164,8 @@ fn merge(earlier: &mut Command, later: Command) {
             Command::Confirm { seq, unreadable, .. },
             Command::Confirm { seq: to, unreadable: more, .. },
         ) => {
-            // A message that has been read does not become unreadable, and the reverse.
+            // The earlier receipt has already decided which messages up to `seq` are unreadable.
+            // The later one only adds ranges after that.
             *unreadable = unreadable.between(Seq(0), *seq).union(&more.between(*seq, to));
             raise(seq, to);
         }
@@ -183,7 +192,8 @@ mod tests {
 
     const COST: Duration = Duration::from_millis(1);
 
-    /// Two shards of equal width. Records each command, and refuses seqs above 100.
+    /// A fake router with two shards that have the same number of slots. It records each command,
+    /// and refuses seqs above 100.
     #[derive(Default)]
     struct Recorder(Mutex<Vec<Vec<Command>>>);
 
@@ -246,7 +256,7 @@ mod tests {
         let sizes = |commands: Vec<Vec<Command>>| Vec::from_iter(commands.iter().map(Vec::len));
         assert_eq!(sizes(std::mem::take(&mut recorder.0.lock())), [1, 256, 256, 256, 232]);
 
-        // Nobody waits for these.
+        // Drop the futures of these receipts, so that nobody waits for their results.
         (0..100).for_each(|group| drop(submit(group, 1)));
         tokio::time::sleep(2 * INTERVAL).await;
         let by_shard = sizes(std::mem::take(&mut recorder.0.lock()));

@@ -1,10 +1,10 @@
 //! Wakes list entries before the command that changed their conversation is acknowledged
 //! (`docs/design/inbox.md`).
 //!
-//! The conversation's outbox delivers every wake sooner or later. That is too late for a client that
-//! sends a message and then expects the receiver's list to show it. So the response to the command names
-//! the entries, and the proposer wakes them itself. It waits for at most [`WAKE_TIMEOUT`], so that a
-//! member whose shard is down does not stop the conversation.
+//! The conversation's outbox delivers every wake eventually. That is too late for a client that
+//! sends a message and then expects the receiver's list to show it. So the response to the command
+//! lists the entries to wake, and the proposing node wakes them itself. It waits for at most
+//! [`WAKE_TIMEOUT`], so that a member whose shard is down does not block the conversation.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -21,18 +21,22 @@ use tokio::time::timeout;
 
 use super::RouterBackend;
 
-/// Enough for a commit on a busy disk. A request that creates a conversation waits as long for the lists.
+/// How long a response waits for the wakes. This is enough for a commit on a busy disk, and matches
+/// how long a request that creates a conversation waits for the list updates.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The entries of one conversation that are woken concurrently.
 const CONCURRENT_ENTRIES: usize = 256;
-/// The wakes that are remembered. One that was forgotten is sent again, which has no effect.
+/// How many sent wakes are remembered. A wake that was forgotten may be sent again, which has no
+/// effect.
 const REMEMBERED_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
 /// Resolves once a wake's entries are woken, or [`WAKE_TIMEOUT`] after its start.
 type Sending = Shared<BoxFuture<'static, ()>>;
 
-/// The latest wakes that this node has sent. All commands of a burst name the same one, and share its
-/// sending. Cheap to clone.
+/// The latest wakes that this node has sent. Cheap to clone.
+///
+/// When a conversation gets a burst of commands, their responses all contain the same wake. The
+/// node sends that wake once, and all of the responses wait for that one send.
 #[derive(Clone)]
 pub(super) struct Wakes(Arc<Mutex<LruCache<(ConversationId, WakeId), Sending>>>);
 
@@ -41,7 +45,8 @@ impl Wakes {
         Self(Arc::new(Mutex::new(LruCache::new(REMEMBERED_MAX))))
     }
 
-    /// Starts to send `wake`, unless this node has done so. It goes on if the result is dropped.
+    /// Starts sending `wake`, unless this node has already done so. The send continues if the
+    /// returned future is dropped.
     pub(super) fn send(&self, router: &(impl RouterBackend + Clone), wake: Wake) -> Sending {
         let key = (wake.conversation, wake.id);
         let start = || tokio::spawn(wake_entries(router.clone(), wake)).map(drop).boxed().shared();
@@ -54,7 +59,7 @@ async fn wake_entries(router: impl RouterBackend, Wake { conversation, id, users
     let proposals = stream::iter(users)
         .map(|user| router.submit(user.slot(), proto::encode_user_command(&user, &command)))
         .buffer_unordered(CONCURRENT_ENTRIES);
-    // What fails here is left to the outbox.
+    // The conversation's outbox delivers any wake that fails here.
     if timeout(WAKE_TIMEOUT, proposals.count()).await.is_err() {
         tracing::debug!(%conversation, "acknowledging a change before all list entries were woken");
     }

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Follows the shape of a field that a sender may leave out.
+/// The suffix after the shape of a field that a sender may omit.
 const HAS_DEFAULT: &str = " = default";
 
 type AddRequest = fn(&mut Schema, &str) -> Result<(), String>;
@@ -59,7 +59,8 @@ impl Schema {
     /// Describes all requests for which a node of this process has registered a handler.
     ///
     /// # Errors
-    /// One line for each request that has a type that is unfit for the wire, with the remedy.
+    /// If a request contains a type that is not suitable for the wire. The error has one line for
+    /// each such request, which says how to fix it.
     pub fn of_registered_requests() -> Result<Self, String> {
         let mut schema = Self::default();
         let mut errors = Vec::new();
@@ -144,7 +145,8 @@ impl fmt::Display for Schema {
 struct Comparison<'a> {
     old: &'a Schema,
     new: &'a Schema,
-    /// The pairs of an old and a new heading that were compared.
+    /// The pairs of headings, one from the old schema and one from the new, that have already been
+    /// compared.
     visited: BTreeSet<(String, String)>,
     changes: Changes,
 }
@@ -176,7 +178,8 @@ impl Comparison<'_> {
         true
     }
 
-    /// Returns whether two shapes are equal apart from the types that they name, and compares those.
+    /// Returns whether two shapes are equal apart from the names of the types that they refer to.
+    /// It also compares the definitions of those types.
     fn shapes_match(&mut self, old: &str, new: &str) -> bool {
         let mut parts = old.split('`').zip(new.split('`')).enumerate();
         old.matches('`').count() == new.matches('`').count()

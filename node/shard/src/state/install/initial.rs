@@ -73,7 +73,8 @@ impl SnapshotInstaller<'_> {
         Ok(self.tables.get(&keys::applied(self.group))?.is_some())
     }
 
-    /// Empties the lost ranges in `staging` and, if the replica has no state, those in its slots.
+    /// Replaces the lost ranges in `staging` with empty ranges. If the replica has no state, does
+    /// the same with the lost ranges in its slots.
     pub(super) fn discard_lost_rows(&self, staging: &KeyRange) -> Result<(), FatalError> {
         let has_lost_staged_rows = discard_lost_rows(self.tables, staging)?;
         if self.has_state()? {
@@ -81,7 +82,7 @@ impl SnapshotInstaller<'_> {
         }
         let mut writer = BatchWriter::new(self.tables);
         if has_lost_staged_rows {
-            // The initial marker may have been among them.
+            // The initial marker may have been among the lost staged rows, so write it again.
             writer.put(marker_key(self.group), Bytes::new());
         }
         writer.write()?;

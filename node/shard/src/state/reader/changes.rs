@@ -35,8 +35,10 @@ impl ShardReader {
             .collect()
     }
 
-    /// Returns up to `limit` changes with a number above `after`, in ascending order. Reads one more
-    /// row for each message with reactions among them, and for each edit that kept the text.
+    /// Returns up to `limit` changes with a number above `after`, in ascending order.
+    ///
+    /// It reads one extra row for each message that these changes react to, and one for each edit
+    /// that left the message's text unchanged.
     pub fn changes(
         &self,
         id: ConversationId,
@@ -74,7 +76,8 @@ impl ShardReader {
         Ok(changes)
     }
 
-    /// Returns the text in `source`, or `None` if message `seq` has just been erased.
+    /// Reads the text of message `seq` from the row that `source` names, for an edit that left the
+    /// text unchanged. Returns `None` if the message has just been erased.
     fn kept_text(
         &self,
         id: ConversationId,

@@ -1,4 +1,5 @@
-//! Reads of users' conversation lists, and of what conversations keep for them.
+//! Reads users' conversation lists, and the rows that conversations store to keep those lists up to
+//! date.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -75,7 +76,8 @@ impl ShardReader {
         })
     }
 
-    /// Returns up to `limit` of the entries, present or removed, that last changed at `versions`.
+    /// Returns up to `limit` list entries whose last change has a version in `versions`. Entries
+    /// that have been removed are included.
     pub fn list_changes(
         &self,
         user: &UserId,
@@ -89,7 +91,8 @@ impl ShardReader {
         })
     }
 
-    /// Returns the first `limit` conversations after `after` whose summary finds `device` behind.
+    /// Returns the first `limit` conversations after `after` whose summary shows that `device` has
+    /// not received everything yet.
     pub fn device_backlog(
         &self,
         user: &UserId,
@@ -116,8 +119,8 @@ impl ShardReader {
         })
     }
 
-    /// Returns the members whose entries a conversation's next change will wake. `None` means all of
-    /// them: the conversation has not changed since version 0.2.
+    /// Returns the members whose list entries the conversation's next change will wake. `None`
+    /// means all members, and occurs if the conversation has not changed since version 0.2.
     pub(crate) fn dormant_members(
         &self,
         id: ConversationId,
@@ -130,7 +133,7 @@ impl ShardReader {
         self.read_row(&keys::activity(id), row::decode_activity)
     }
 
-    /// Returns the conversations of a slot that have such a mark.
+    /// Returns the conversations of a slot that have version 0.2's active mark.
     pub(crate) fn active_conversations(
         &self,
         slot: u16,

@@ -14,7 +14,7 @@ use store::tables::{Direction, KeyRange};
 use super::ShardReader;
 use crate::state::load::{corrupt_row, unexpected_key};
 
-/// A page ends with the entry that brings its data to this size.
+/// A page takes no more entries once its data has reached this size.
 const PAGE_BYTES: usize = 1 << 20;
 /// Rows that are read at once: 4 MiB if all entries have the maximum size.
 const ROWS_PER_SCAN: usize = 16;

@@ -42,7 +42,8 @@ impl ShardReader {
         Ok(blocked)
     }
 
-    /// Returns why a user is not a member of a group; the default if there is no reason.
+    /// Returns the record of why a user is no longer a member of a group, or the default value if
+    /// there is no such record.
     pub fn departure(&self, id: ConversationId, user: &UserId) -> Result<Departure, StoreError> {
         Ok(self.read_row(&keys::departure(id, user), row::decode_departure)?.unwrap_or_default())
     }

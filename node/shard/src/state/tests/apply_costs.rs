@@ -1,6 +1,8 @@
-//! Tests of what a small command can make a replica read, pay for and archive.
+//! Tests of how much a small command can make a replica read, how much its proposer is charged, and
+//! how much of it is archived.
 //!
-//! No time passes on a paused clock, so the cost in a response is that of its bytes alone.
+//! No time passes on a paused clock, so the cost in a response consists only of the price of the
+//! bytes.
 
 use std::time::Duration;
 
@@ -14,7 +16,8 @@ use super::super::metering::NANOSECONDS_PER_BYTE;
 use super::*;
 
 const LARGE: usize = 60_000;
-/// More than a command, its deduplication record and the state of a small group.
+/// A size in bytes that exceeds a command, its deduplication record and the state of a small group
+/// together.
 const SMALL: usize = 1_000;
 
 fn in_team(command: chat::Command) -> Command {

@@ -4,8 +4,8 @@ use chat::{Conflict, Refusal};
 
 use super::*;
 
-/// Applies the commands as one entry, as one batch with an entry each, and as one batch each.
-/// Asserts that the outcomes agree and returns them.
+/// Applies the commands in three ways: all in one entry, one entry each within a single batch, and
+/// one batch each. Asserts that the outcomes agree and returns them.
 fn apply_all_ways(commands: &[Command]) -> Vec<Outcome> {
     let one_entry = TestShard::new().run(commands);
     let entries: Vec<_> =

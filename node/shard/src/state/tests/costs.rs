@@ -18,9 +18,9 @@ fn batch_writes_each_row_once() {
         (0..50).map(|n| send_direct("alice", "bob", 1, &format!("m{n}"), None)).collect();
     shard.run(&sends);
     let (_, _, mut written) = tables.take_counts();
-    // A message row and a deduplication record per send; plus the head, two members, the sender state,
-    // five outbox items (two list entries, three usage reports), one feed row, two blocks of the unread index, the activity
-    // and the applied state.
+    // Each send writes a message row and a deduplication record. The 14 other rows are the head,
+    // two members, the sender state, five outbox items (two list entries, three usage reports), one
+    // feed row, two blocks of the unread index, the activity and the applied state.
     assert_eq!(written.len(), 2 * 50 + 14);
     written.sort();
     written.dedup();
@@ -324,12 +324,13 @@ fn list_entry_reads_do_not_depend_on_group_size() {
         assert_eq!(last.status.counts, Some((others, 0)));
         tables.take_rows_read()
     });
-    // Two views of five rows, the newest message, the unread one, and the custom data.
+    // The rows read are two views of five rows each, the newest message, the unread message, and
+    // the custom data.
     assert_eq!(rows_read, [13, 13]);
 }
 
 /// Like [`confirmed_group`], after alice's backend device has sent 1,000 more messages and each of
-/// the others one.
+/// the other members has sent one.
 fn busy_group(others: u64) -> (TestShard, Arc<CountingTables>) {
     let (mut shard, tables) = confirmed_group(others);
     let backend = DeviceId::backend(&user("alice")).0;
@@ -364,7 +365,7 @@ fn long_unread_count_reads_do_not_depend_on_group_size() {
         assert_eq!(found.unread, chat::Unread { count: 1000, is_capped: true, is_marked: false });
         tables.take_rows_read()
     });
-    // One scan of the unread index, and no message.
+    // The rows read come from one scan of the unread index. No message is read.
     assert_eq!(rows_read, [33, 33]);
 }
 
@@ -387,13 +388,14 @@ fn view_of_all_members_reads_no_device_rows() {
     let (shard, tables) = confirmed_group(100);
     let view = shard.reader().view_of_all_members(team()).expect("no error").expect("it exists");
     assert_eq!(view.delivered_to(Seq(1)).len(), 100);
-    // The head, and twice the summary and the member rows.
+    // The head is read once. The summary and the member rows are read twice.
     assert_eq!(tables.take_rows_read(), 1 + 2 * (1 + 101));
 }
 
 #[test]
 fn only_confirmations_in_large_groups_write_receipt_rows() {
-    // The cursor and the applied state; in a large group also the member and the summary.
+    // A confirmation writes the cursor and the applied state. In a large group it also writes the
+    // member row and the receipt summary.
     for (others, rows) in [(chat::MEMBERS_WITHOUT_SUMMARY_MAX as u64 - 1, 2), (100, 4)] {
         let (mut shard, tables) = confirmed_group(others);
         shard.run(&[send_in_team("alice", 1, "second")]);
@@ -417,7 +419,8 @@ fn stored_receipts_match_the_whole_conversation_in_any_batching() {
             let number = random.below(all.len() as u64);
             let name = all[number as usize];
             let device = 1 + 2 * number + random.below(2);
-            // Three members come and go, which takes the group across the threshold.
+            // Three members join and leave, which takes the group back and forth across the size at
+            // which it stores a receipt summary.
             let command = match random.below(8) {
                 0 => add_member("alice", all[number as usize % 3]),
                 1 => remove_member("alice", all[number as usize % 3]),
@@ -507,8 +510,9 @@ fn channel_commands_touch_as_many_rows_with_100_000_members_as_with_100() {
             let written = tables.written.lock().len();
             (tables.take_rows_read(), written)
         });
-        // Rows read and written by a cold send, a warm one, a read mark, a reaction, a join and a
-        // leave. The cold send also reads four rows of state.
+        // The rows read and written by: a send with a cold cache, a send with a warm cache, a read
+        // mark, a reaction, a join and a leave. The first send also reads four rows of conversation
+        // state.
         assert_eq!(costs, [(7, 7), (3, 7), (1, 2), (5, 7), (3, 6), (3, 7)], "{count} members");
         let loaded = shard.reader().conversation(team()).expect("no error").expect("it exists");
         assert_eq!(
@@ -520,7 +524,8 @@ fn channel_commands_touch_as_many_rows_with_100_000_members_as_with_100() {
     }
 }
 
-/// Returns a shard with a cold cache, whose channel has an imported message of each of `authors` users.
+/// Returns a shard with a cold cache. Its channel has one imported message from each of `authors`
+/// users.
 fn channel_with_authors(
     authors: u64,
     keeps_sender_loaded: bool,

@@ -74,7 +74,8 @@ fn change_wakes_each_dormant_member_once_even_after_a_restart() {
     assert!(woken_by(&mut shard, 3, &post("third")).is_empty());
 }
 
-/// The proposer names the adder too, but a client that hangs up can keep it from doing so.
+/// The proposing node also records the adder in the member's list, but a client that disconnects
+/// can prevent that. So the outbox item must name the adder too.
 #[test]
 fn outbox_names_who_has_added_a_member_from_level_3_on() {
     for (level, expected) in [(2, None), (3, Some(chat::Adder::new(&user("alice"), false)))] {
@@ -171,7 +172,8 @@ fn any_command_at_level_3_replaces_the_mark_of_0_2_by_wakes_for_all_members() {
     for command in [activate, post("second"), confirm_as_bob(true), mark("carol")] {
         let mut shard = shard_with_team(0);
         assert_eq!(woken_by(&mut shard, 3, &command), ["alice", "bob", "carol"]);
-        // A new leader may not know the level yet.
+        // A new leader may not know yet that the feature level has risen, and so may write an entry
+        // with level 0.
         woken_by(&mut shard, 0, &post("third"));
         assert!(!has_row(&shard, &keys::activity(team())));
     }

@@ -1,4 +1,5 @@
-//! Deletion and expiry leave no row from which a short text can be guessed, and no attachment row.
+//! Tests that deleting or expiring a message leaves no attachment row, and no row from which a
+//! short text could be guessed.
 
 use chat::{AssetId, Conflict, Retention, Salt};
 

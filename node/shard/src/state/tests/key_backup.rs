@@ -1,4 +1,5 @@
-//! Key backups: compare-and-set on the key, the quota, paging, and removal in bounded steps.
+//! Tests of key backups: compare-and-set on the key, the quota, paging, and removal in bounded
+//! steps.
 
 use chat::limits::ROW_OVERHEAD_BYTES;
 use chat::{BackupEntryId, BackupKeyId, BackupSize, Conflict, KeyBackupCommand, Refusal};
@@ -24,7 +25,8 @@ fn create(new: u8, replaces: Option<u8>) -> Command {
     for_alice(KeyBackupCommand::Create { key_id: key(new), replaces: replaces.map(key) })
 }
 
-/// Each entry is an id and the length of its data, or `None` to delete it.
+/// Builds a command that updates a key backup. Each of `entries` is an id with the length of its
+/// data, or with `None` to delete that entry.
 fn update(key_byte: u8, entries: &[(&str, Option<usize>)], quota: u64) -> Command {
     let entries = entries.iter().map(|(name, bytes)| (id(name), bytes.map(|len| vec![7; len])));
     for_alice(KeyBackupCommand::Update { key_id: key(key_byte), entries: entries.collect(), quota })

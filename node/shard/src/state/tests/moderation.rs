@@ -1,5 +1,5 @@
-//! Blocks, departures and reports are seen by later commands of a batch and after a restart, and a
-//! deleted group's text leaves the rows.
+//! Tests that blocks, departures and reports are visible to later commands of the same batch and
+//! after a restart, and that no row keeps the text of a deleted group.
 
 use chat::{CanonicalId, Refusal, Report, ReportCommand};
 

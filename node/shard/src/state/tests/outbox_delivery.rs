@@ -8,8 +8,8 @@ use proto::keys::{self, Key};
 
 use super::*;
 
-/// A route that returns the scripted results, then accepts everything, and records the submitted
-/// list updates.
+/// A fake router that records the list updates submitted to it. It returns the scripted results
+/// first, and then accepts everything.
 #[derive(Default)]
 struct ScriptedRoute {
     script: Mutex<VecDeque<Result<Outcome, RouteError>>>,
@@ -30,7 +30,7 @@ impl RouterBackend for ScriptedRoute {
     fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture {
         let Command::User { user, command } = proto::decode_command(&command).expect("encoded")
         else {
-            // A usage report.
+            // Any other command is a usage report. Accept it without recording it.
             return Box::pin(async { Ok(Outcome::Accepted(CommitInfo::default())) });
         };
         assert_eq!(slot, user.slot(), "the command is routed to the user's slot");
@@ -199,7 +199,8 @@ async fn unreachable_shard_does_not_block_other_items() {
     shard.machine.set_leader_term(Some(1));
     let others = members.iter().filter(|name| **name != "u050");
     let shard = drain_while(shard, async |_, tables| {
-        // Earlier items are acknowledged, and later ones are still delivered.
+        // The items before the failing one are acknowledged, and the items after it are still
+        // delivered.
         wait_until_oldest_is_for("u050", tables).await;
         while others.clone().any(|name| route.submitted_for(name) == 0) {
             tokio::task::yield_now().await;
@@ -223,8 +224,8 @@ async fn reelected_leader_restarts_from_oldest_unacknowledged_item() {
     shard.machine.set_leader_term(Some(1));
     let shard = drain_while(shard, async |machine, tables| {
         wait_until_oldest_is_for("bob", tables).await;
-        // Another leader may have repeated items in between, so carol's item must be delivered
-        // again.
+        // The replica loses its leadership and regains it. Another leader may have sent items again
+        // in between, so carol's item must be delivered again too.
         machine.lock().set_leader_term(None);
         machine.lock().set_leader_term(Some(3));
         while route.submitted_for("carol") < 2 {
@@ -239,8 +240,8 @@ async fn reelected_leader_restarts_from_oldest_unacknowledged_item() {
 #[tokio::test]
 async fn addition_and_its_removal_are_never_in_flight_together() {
     let route = Arc::new(ScriptedRoute::default());
-    // The addition fails. If the removal were in flight with it, the removal would be submitted before
-    // the retry.
+    // Make the addition fail. If the removal were in flight at the same time, it would be submitted
+    // before the addition's retry, and the test would see that.
     route.script.lock().extend([Err(RouteError::Unknown), Err(RouteError::Unknown)]);
     let mut shard = shard_with_route(&route);
     shard.run(&[
@@ -283,7 +284,8 @@ async fn readd_bob_before_a_late_unlink(create: Command) {
     let of_bob = submitted.into_iter().filter(|(target, _)| *target == user("bob"));
     let mut commands: Vec<_> = of_bob.map(|(_, command)| command).collect();
     assert_eq!(commands.len(), 3, "added, removed and added");
-    // The removal, as proposed by a partitioned leader, finally takes effect.
+    // Simulate a removal that a partitioned leader proposed earlier, and that only takes effect
+    // now.
     commands.push(commands[1].clone());
     let mut bob = None;
     let create = UserCommand::Create {
@@ -305,7 +307,8 @@ async fn follower_does_not_deliver() {
     shard.machine.set_leader_term(Some(1));
     shard.machine.set_leader_term(None);
     let drained = shard.outbox.drain(|_| std::future::ready(true));
-    // A leader would submit within a few polls; a follower only waits for a status change.
+    // Poll the task for a while. On a leader it would submit an item within a few polls. On a
+    // follower it only waits for a status change.
     tokio::select! {
         biased;
         ended = drained => panic!("the outbox task exited: {ended:?}"),

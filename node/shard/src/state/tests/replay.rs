@@ -118,7 +118,7 @@ fn moderation_is_independent_of_batching_and_restarts() {
     }
 }
 
-/// The reference is `chat` itself, on an in-memory model without rows or caches.
+/// The reference model runs `chat` directly on in-memory state, without rows or caches.
 #[test]
 fn shard_matches_the_reference_model() {
     let mut expired = 0;
@@ -220,7 +220,8 @@ impl ReferenceModel {
                 let key = (id, change.device, change.change_id.clone());
                 prefetched.prior_change = self.change_dedup.get(&key).copied();
                 let patch = self.patches.get(&(id, change.seq)).cloned().unwrap_or_default();
-                // A reaction that is no longer stored matches any other to the same message.
+                // If the text of an earlier reaction is no longer stored, it cannot be compared, so
+                // that reaction matches any other reaction to the same message.
                 if let Some(prior) = &mut prefetched.prior_change
                     && matches!(change.op, MessageOp::React(_))
                     && self.reactions.get(&(id, prior.number)) == Some(&change.seq)

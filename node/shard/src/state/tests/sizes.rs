@@ -1,4 +1,5 @@
-//! The bytes that applying reports follow those that a scan finds.
+//! Tests that the size changes that a shard reports while it applies commands agree with the sizes
+//! that a scan measures.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 

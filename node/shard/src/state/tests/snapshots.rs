@@ -359,7 +359,8 @@ fn concurrent_readers_see_consistent_conversations() {
     }
 }
 
-/// A client would take a reaction without its text for a removal, and never read it again.
+/// If a reaction became visible before its text, a client would mistake it for the removal of a
+/// reaction, and would never read that change again.
 #[test]
 fn reaction_is_not_visible_before_its_text_during_installation() {
     let id = direct("alice", "bob");
@@ -383,8 +384,8 @@ fn reaction_is_not_visible_before_its_text_during_installation() {
     assert_eq!(behind.rows(), ahead.rows());
 }
 
-/// Messages are installed first. Until the other rows follow, a removed member still appears to be
-/// a member, but must not see messages sent after the removal.
+/// Messages are installed before the other rows. Until those follow, a removed member still appears
+/// to be a member. They must nevertheless not see the messages sent after their removal.
 #[test]
 fn removed_member_sees_no_later_messages_during_installation() {
     install_removal_of_bob(create_group("team", "alice", &["bob"]));
@@ -404,7 +405,7 @@ fn install_removal_of_bob(create: Command) {
     let entries = [
         entry(1000, &[create, send("before")]),
         entry(2000, &[remove_member("alice", "bob"), send("after")]),
-        // These rows sort before bob's, and fill a batch.
+        // The rows of these members sort before bob's row, and are enough to fill one write batch.
         entry(3000, &["a1", "a2", "a3", "a4"].map(|name| add_member("alice", name))),
     ];
     let mut ahead = TestShard::new();

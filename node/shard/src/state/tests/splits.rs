@@ -59,7 +59,7 @@ impl SplitReplica {
     }
 }
 
-/// Returns the slots from that of conversation `id` to the end.
+/// Returns the range from the slot of conversation `id` up to the last slot.
 fn slots_from(id: ConversationId) -> Range<u16> {
     id.slot()..chat::SLOTS
 }
@@ -153,7 +153,8 @@ fn outbox_items_follow_their_slots_in_order() {
     let mut replica = SplitReplica::new();
     let (moved_peer, remaining_peer, slots) = split_fixture();
     replica.apply_to_old(&[send_direct("alice", moved_peer, 1, "m1", None)]);
-    // Covers items from both an earlier entry and the entry of the split.
+    // The outbox now gets items from the entry of the split too, in addition to those from the
+    // earlier entry.
     replica.apply_to_old(&[send_direct("alice", remaining_peer, 1, "m1", None), split(&slots)]);
     let queued = |group: GroupId| -> Vec<(u64, chat::OutboxOp)> {
         let range = keys::outbox_range(group);

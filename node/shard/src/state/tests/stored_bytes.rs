@@ -1,4 +1,5 @@
-//! What expired messages, edits and reactions leave in the tables, counted at two sizes.
+//! Tests of how many bytes expired messages, edits and reactions leave in the tables, measured at
+//! two sizes.
 
 use chat::{ChangeKind, CleanupCommand, Conflict, CustomData, MessageEdit, MetadataEdit, Refusal};
 use proto::keys;
@@ -40,7 +41,8 @@ fn shard_with(body: Body) -> (TestShard, Arc<CountingTables>) {
     (shard, tables)
 }
 
-/// Returns the size of the group's rows, without the 17 bytes that neighbouring keys share.
+/// Returns the size of the group's rows, not counting the 17-byte prefix that neighbouring keys
+/// share.
 fn group_bytes(rows: Vec<Row>) -> usize {
     let own = rows.iter().filter(|(key, _)| key.get(3..17) == Some(&team().as_bytes()[2..]));
     own.map(|(key, value)| key.len() - 17 + value.len()).sum()

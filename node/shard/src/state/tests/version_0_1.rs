@@ -1,7 +1,8 @@
-//! Converting the rows of 0.1 commutes with applying its log.
+//! Tests the conversion of the rows of version 0.1. Converting the rows and then applying a log
+//! entry must give the same rows as applying the entry in 0.1 and then converting.
 //!
-//! `log_of_0_1.txt` has log entries, each followed by the rows that the state machine wrote and
-//! deleted for it in the format of 0.1, all in hex. It never changes.
+//! `log_of_0_1.txt` holds log entries. Each is followed by the rows that the state machine wrote
+//! and deleted for it, in the format of 0.1. Everything is in hex. The file never changes.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ fn from_hex(text: &str) -> Bytes {
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
-/// Calls `check` with each entry, and all rows of 0.1 after it.
+/// Calls `check` with each log entry, and with all rows that version 0.1 had after applying it.
 fn for_each_entry(mut check: impl FnMut(Bytes, Vec<Row>)) {
     let mut rows = BTreeMap::new();
     for block in include_str!("log_of_0_1.txt").split("\n\n") {

@@ -1,4 +1,5 @@
-//! Tests of the events without which the push and retention workers would miss work.
+//! Tests that the shard publishes the events that tell the push and retention workers about new
+//! work.
 
 use chat::Retention;
 

@@ -1,7 +1,8 @@
-//! The last step of a push job: compares what each phone shows with what is true now, and sends the
-//! difference without a sound (decision 0099).
+//! The last step of a push job: compares the notifications that each phone shows with the current
+//! state, and sends silent pushes that correct them (decision 0099).
 //!
-//! A correction has no number. It is computed again until the new display is committed.
+//! Unlike a notification, a correction has no number and is not committed before it is sent. Each
+//! job computes it again, until the log records that the phone shows the corrected state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,9 +20,10 @@ use crate::push::pending::{CheckNotification, Recipient};
 use crate::push::schedule::NextRun;
 use crate::push::sender::PushResult;
 
-/// How often a user is checked for whom the watches have no room.
+/// How often a user is checked if they cannot be watched because the watch table is full.
 const UNWATCHED_RECHECK_DELAY: Duration = Duration::from_secs(900);
-/// Stands for the corrections in a `RetryState`. Notifications are numbered from 1.
+/// The notification number that represents the corrections in a `RetryState`. Real notifications
+/// are numbered from 1.
 const RETRY_NUMBER: u64 = 0;
 
 /// Corrects the phones of one user.
@@ -32,7 +34,9 @@ pub(super) struct Corrector<'a> {
 }
 
 impl Corrector<'_> {
-    /// Watches and corrects the registrations that show anything. Adds to `next` if it cannot watch.
+    /// Sends corrections to the registrations whose phones show an alert or a badge, and watches
+    /// the messages that they show for later changes. If the watch table is full, it adds a later
+    /// job to `next`.
     pub(super) async fn run(
         &self,
         pushes: &BTreeMap<PushId, PushRegistration>,
@@ -49,7 +53,8 @@ impl Corrector<'_> {
             metrics::counter!("synod_work_queue_overflows_total", "worker" => "push").increment(1);
             next.extend(self.job.run_after(UNWATCHED_RECHECK_DELAY, false));
         }
-        // The others have a job scheduled, and a correction must not overtake their notifications.
+        // Skip the registrations with outstanding notifications. They have a job scheduled, and a
+        // correction must not overtake those notifications.
         showing.retain(|(_, push)| push.outstanding() == 0);
         join_all(showing.into_iter().map(|(id, push)| self.correct(*id, push))).await
     }
@@ -63,7 +68,8 @@ impl Corrector<'_> {
         }
         let (corrections, mut is_complete) = self.find(&push.display).await;
         for content in corrections {
-            // Another user may have registered the device since this job began.
+            // Check that the registration still exists. Another user may have registered the same
+            // device since this job began, which removes it.
             let is_registered = job.context.shards.has_push_registration(&job.user, id).await;
             if is_registered != Ok(true) || !job.is_leader() || Instant::now() >= self.deadline {
                 is_complete = false;
@@ -102,7 +108,8 @@ impl Corrector<'_> {
         let Ok(current) = current else { return (Vec::new(), false) };
         let mut is_complete = current.iter().all(Option::is_some);
         let mut corrections = Vec::new();
-        // This node's replica may be behind that of the leader that sent the alert.
+        // Confirm each difference with a linearizable read. This node's replica may be behind the
+        // one that was read when the alert was sent, possibly by an earlier leader.
         let recency = Recency::Linearizable.pinned();
         for (shown, current) in display.alerts.iter().zip(current) {
             if current.is_none_or(|current| current == Some(*shown)) {
@@ -126,10 +133,11 @@ impl Corrector<'_> {
             corrections.push(PushContent { correction: Some(correction), ..content });
         }
         let badge = if !self.recipient.with_content {
-            // The setting was turned off, so nothing would update the badge again.
+            // `push_content` was turned off, so nothing would update the badge again. Clear it.
             (display.badge > 0).then_some(0)
         } else if let Ok(total) = unread_total(shards, &self.job.user, Recency::Monotonic).await {
-            // An incomplete count is no reason for a push of its own.
+            // If the count is incomplete, send it only along with another correction, not in a push
+            // of its own.
             (total.capped == 0 || !corrections.is_empty()).then_some(total.messages)
         } else {
             is_complete = false;

@@ -96,7 +96,7 @@ fn send_with_hint(fake: &FakeCluster, hints: &PushHints, from: &str, to: &str, t
     hints.on_events(&[ShardEvent::Message { message, audience }]);
 }
 
-/// Creates Anna, and `count` users with a webhook whose names it returns.
+/// Creates Anna, and `count` other users who each have a webhook. Returns the names of those users.
 fn add_users(fake: &FakeCluster, count: usize) -> Vec<String> {
     fake.create_user("anna", 1);
     let names: Vec<String> = (0..count).map(|number| format!("ben{number}")).collect();
@@ -338,7 +338,8 @@ async fn message_is_pushed_when_its_conversation_reaches_the_users_list_later() 
     let running = tokio::spawn(pusher.run(CancellationToken::new()));
     sleep(SETTLE).await;
     send_with_hint(&fake, &hints, "anna", "ben0", "hello");
-    // The fake lists the conversation at once. Undo that, as if the outbox were delayed.
+    // The fake cluster adds the conversation to Ben's list at once. Undo that, to simulate a
+    // delayed outbox.
     let conversation = chat::ConversationId::direct(&user("anna"), &ben);
     fake.apply_user(
         &ben,
@@ -459,7 +460,8 @@ async fn a_registration_ends_when_its_session_lapses() {
     );
 }
 
-/// Another node, on which Ben's receipt is committed and he disconnects while it is being asked.
+/// Simulates another node that Ben is connected to. While the pusher asks it for Ben's presence,
+/// Ben's receipt is committed and he disconnects.
 struct LeavesAfterConfirming(Arc<FakeCluster>);
 
 impl RemotePresence for LeavesAfterConfirming {

@@ -183,7 +183,7 @@ async fn commands_for_a_cached_leader_are_pipelined_in_one_hop() {
 
 #[tokio::test(start_paused = true)]
 async fn remote_commands_keep_their_order_across_leader_changes() {
-    // The second case is the same node in a later term.
+    // The new leader is first another node (3), and then the same node (2) in a later term.
     for successor in [3, 2] {
         let gateway = Gateway::new();
         gateway.submit(1).await.expect("there is a leader");

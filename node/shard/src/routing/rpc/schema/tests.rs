@@ -1,4 +1,4 @@
-//! Plants changes in a type that is deep inside a response.
+//! Tests of the schema comparison. Each changes a type that is nested deep inside a response.
 
 use serde::Deserialize;
 

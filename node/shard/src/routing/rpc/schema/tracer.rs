@@ -1,8 +1,9 @@
-//! Finds the shape of a type by running its `Deserialize` on a deserializer that notes what it is
+//! Finds the shape of a type by running its `Deserialize` on a deserializer that records what it is
 //! asked for, and answers with sample values.
 //!
-//! One run sees one variant of each enum, so each other variant gets a run of its own. So does each
-//! field of a struct: if the type deserializes without the field, then that has a default.
+//! One run sees only one variant of each enum, so every other variant gets a run of its own. Each
+//! field of a struct also gets a run, in which it is omitted: if the type still deserializes, the
+//! field has a default.
 
 use std::any::type_name;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,17 +15,19 @@ use serde::de::{self, DeserializeOwned, DeserializeSeed, Error as _, Expected, V
 use super::{HAS_DEFAULT, Schema};
 use crate::routing::rpc;
 
-/// Every struct is given this field, as if by a newer node.
+/// An unknown field that the tracer adds to every struct, as a newer node might.
 const UNKNOWN_FIELD: &str = "field of a later release";
-/// Only a recursive type nests deeper. A peer could overflow the stack with one.
+/// The deepest nesting that is allowed. Only a recursive type exceeds it, and a peer could overflow
+/// the stack by sending a value of such a type.
 const DEPTH_MAX: usize = 32;
 
 type Names = &'static [&'static str];
 
-/// The choices of one run.
+/// The choices that the tracer makes during one run of `Deserialize`.
 #[derive(Clone, Default)]
 struct Run {
-    /// The variant to take, by the enum's heading. Of other enums it takes the first.
+    /// The variant to take, by the enum's heading. For an enum that is not listed, the run takes
+    /// the first variant.
     variants: BTreeMap<String, &'static str>,
     /// The heading of a struct, and the field to leave out of it.
     omitted: Option<(String, &'static str)>,
@@ -35,7 +38,8 @@ pub(super) struct Tracer {
     schema: Schema,
     run: Run,
     queued: VecDeque<Run>,
-    /// The shapes of the finished values whose containers are not finished yet.
+    /// A stack of the shapes of values that have been traced completely, while the container that
+    /// holds them is still being traced.
     shapes: Vec<String>,
     /// The headings of the structs and enums around the current value.
     path: Vec<String>,
@@ -67,7 +71,8 @@ pub(super) fn trace(
     Ok(shape)
 }
 
-/// Builds one value of `T`, and checks that it survives the real encoding.
+/// Builds one sample value of `T`, and checks that it survives a round trip through the real wire
+/// encoding.
 pub(super) fn sample<T: Serialize + DeserializeOwned>(tracer: &mut Tracer) -> Result<(), Error> {
     let encoded = rpc::encode(&T::deserialize(tracer)?);
     match rpc::decode::<T>(&encoded) {
@@ -97,7 +102,8 @@ impl Tracer {
         self.shapes.pop().expect("every value leaves its shape")
     }
 
-    /// Replaces the last `count` shapes with that of their container.
+    /// Replaces the last `count` shapes on the stack with the shape of the container that holds
+    /// them.
     fn wrap(&mut self, open: &str, count: usize, close: &str) -> Result<(), Error> {
         let inner = self.shapes.split_off(self.shapes.len() - count).join(", ");
         let shape = format!("{open}{inner}{close}");
@@ -111,7 +117,8 @@ impl Tracer {
         Ok(())
     }
 
-    /// Returns sample bytes. `serde_bytes` reveals the length of an array only in `expected`.
+    /// Returns sample bytes. For a fixed-size array, the length is parsed from the text of
+    /// `expected`, because `serde_bytes` reveals it nowhere else.
     fn bytes(&mut self, expected: &dyn Expected) -> &'static [u8] {
         let length = expected.to_string().rsplit(' ').next().and_then(|word| word.parse().ok());
         self.shapes.push(length.map_or("bytes".to_owned(), |length| format!("bytes<{length}>")));
@@ -139,14 +146,15 @@ impl Tracer {
         }
         let mut left = fields.to_vec();
         left.retain(|field| self.run.omitted != Some((heading.clone(), *field)));
-        // `Duration` and `Range` refuse unknown fields, and will not gain any.
+        // Do not add the unknown field to types of the standard library. `Duration` and `Range`
+        // refuse unknown fields, and they will never gain new ones.
         if !name.starts_with("core::") {
             left.push(UNKNOWN_FIELD);
         }
         Ok(Fields { tracer: self, left })
     }
 
-    /// Returns the variant of this run.
+    /// Starts tracing an enum, and returns the variant that the current run takes.
     fn enter_enum(&mut self, name: &str, variants: Names) -> Result<&'static str, Error> {
         let heading = format!("enum {}", short_name(name));
         if self.enter(&heading)? {
@@ -287,7 +295,8 @@ impl de::Deserializer<'static> for &mut Tracer {
         fields: Names,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        // The visitor of a `Range` yields a tuple.
+        // The visitor of a `Range` yields a tuple of its bounds, so its type name lacks the word
+        // `Range`. Add it.
         let name = match type_name::<V::Value>() {
             bounds if bounds.starts_with('(') => &["core::ops::Range", bounds].concat(),
             name => name,

@@ -1,4 +1,4 @@
-//! A device's address belongs to its latest registration.
+//! Tests that a device's push address belongs only to its latest registration.
 
 use chat::DeviceId;
 use futures::future::try_join_all;

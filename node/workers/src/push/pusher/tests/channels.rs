@@ -181,7 +181,8 @@ async fn posts_during_a_walk_give_one_notification_per_member() {
     let channel = TestChannel::start(&members, "slow").await;
     channel.post(&[]);
     channel.wait_for_push(&members[0]).await;
-    // These posts span the follow-up jobs of the first members, and end before the last is reached.
+    // Keep posting while the follow-up jobs of the first members run, but stop before the walk
+    // reaches the last member.
     for _ in 0..25 {
         sleep(Duration::from_secs(1)).await;
         channel.post(&[]);

@@ -1,4 +1,5 @@
-//! Tests of the pusher on a node that leads a user's shard and does not hold a conversation's.
+//! Tests of the pusher on a node that leads a user's shard but does not hold the shard of their
+//! conversation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -108,14 +109,16 @@ impl TestNode {
         node
     }
 
-    /// Sends a message from Anna to Ben. Unless `is_trimmed`, the remote feed has its event.
+    /// Sends a message from Anna to Ben, and adds its event to the remote shard's feed. With
+    /// `is_trimmed`, the feed behaves as if that event had already been trimmed.
     fn send(&mut self, is_trimmed: bool) {
         let seq = self.fake.send_direct(&self.anna, "ben", &format!("m{}", self.last_event));
         let id = CanonicalId { conversation: conversation_with("anna"), seq };
         self.record((!is_trimmed).then_some(id));
     }
 
-    /// Adds an event to the remote feed: that of the message `id`, or else one that was trimmed.
+    /// Adds the event of the message `id` to the remote shard's feed. If `id` is `None`, it
+    /// advances the feed as if an event had been added and trimmed.
     fn record(&mut self, id: Option<CanonicalId>) {
         self.last_event += 1;
         let mut batch = Batch::new();
@@ -213,7 +216,7 @@ async fn post_in_a_remote_channel_is_pushed_although_its_walk_fails_at_first() {
     let conversation = create_channel(&node.fake, &name, &["ben".to_owned()]);
     let seq = node.fake.send_in(conversation, &node.anna, None, "news");
     node.record(Some(CanonicalId { conversation, seq }));
-    // After the next poll, and before the end of the grace period.
+    // Wait until after the next poll, but not until the end of the grace period.
     sleep(Duration::from_millis(1500)).await;
     node.set_reachable(false);
     assert_eq!(node.pushes().await, 0);
