@@ -14,12 +14,14 @@ fn main() {
 }
 
 fn checked_out_commit() -> Option<String> {
-    // Sources unpacked inside another project's checkout must not report that project's commit.
+    // If these sources have no `.git` of their own, they may be unpacked inside another project's
+    // checkout. Do not ask Git then, because it would report that project's commit.
     if !Path::new("../.git").exists() {
         return None;
     }
-    // The reflog of HEAD grows with every commit, checkout and reset. Cargo treats a missing
-    // file as changed, so only existing files are watched.
+    // Rerun this script when the checked-out commit changes. `logs/HEAD`, the reflog, changes with
+    // every commit, checkout and reset. Watch only files that exist, because Cargo treats a missing
+    // file as changed on every build.
     for name in ["HEAD", "logs/HEAD"] {
         let path = git(&["rev-parse", "--git-path", name])?;
         if Path::new(&path).exists() {

@@ -1,6 +1,7 @@
 //! Command-line definitions for clap. The doc comments on these types are the `--help` text.
-//! `help` adds the command groups and the `examples`; each command's own arguments are beside its
-//! implementation.
+//!
+//! The `help` module adds the command groups, and the examples from the `examples` module. Each
+//! command's own arguments are defined next to its implementation.
 
 use bench::BenchCommand;
 use clap::{Parser, Subcommand};
@@ -113,8 +114,9 @@ pub(crate) enum ClusterGroup {
     User(UserCommand),
     /// Import users, groups and messages from another system
     ///
-    /// Lines that the cluster already has are skipped, so the same command resumes an import. The
-    /// token may also be an API key with the scopes `users` and `messages`.
+    /// Input lines that the cluster already has are skipped, so running the same command again
+    /// resumes an interrupted import. Instead of an operator's token, you may use an API key with
+    /// the scopes `users` and `messages`.
     Import(crate::cluster::import::ImportArgs),
     /// List or rotate certificates, the CA and token signing keys
     #[command(subcommand)]

@@ -5,14 +5,18 @@ use api_types::cluster::{CertificateExpiry, CertificateKind};
 use common::output::counted;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// The notice for a CA. Its successor has to reach every application that pins it.
+/// How long before a CA expires the operator is warned. The period is long because the new CA has
+/// to be distributed to every application that pins the old one.
 const CA_NOTICE_MS: u64 = 180 * DAY_MS;
-/// The notice for any other certificate.
+/// How long before any other certificate expires the operator is warned.
 const NOTICE_MS: u64 = 30 * DAY_MS;
-/// The same period as in the alert `SynodCertificateExpiring`.
+/// An expiry within this period is imminent. The alert `SynodCertificateExpiring` uses the same
+/// period.
 const IMMINENT_MS: u64 = 14 * DAY_MS;
-/// Only the last sixth of a lifetime counts. Tools, and the nodes themselves, renew a certificate
-/// when a third remains, so one that lasts a week is not a problem on its first day.
+/// Warnings are given only in the last sixth of a certificate's lifetime.
+///
+/// Tools, and the nodes themselves, renew a certificate when a third of its lifetime remains. A
+/// certificate that is valid for only a week is therefore not a problem on its first day.
 const LIFETIME_DIVISOR: u64 = 6;
 
 /// How near a certificate is to its expiry, from best to worst.
@@ -41,7 +45,8 @@ impl ExpiryCheck {
         let last_part_ms = expires_at_ms.saturating_sub(valid_from_ms) / LIFETIME_DIVISOR;
         let notice_ms = if kind == CertificateKind::Ca { CA_NOTICE_MS } else { NOTICE_MS };
         if !self.is_issued() {
-            // Ordering the first public certificate takes a while, and no client has lost anything.
+            // A certificate that has not been issued yet is less severe than an expired one.
+            // Ordering the first public certificate takes a while, and no client has lost access.
             Urgency::Imminent
         } else if remaining_ms == 0 {
             Urgency::Expired
@@ -58,7 +63,8 @@ impl ExpiryCheck {
         self.certificate.expires_at_ms > 0
     }
 
-    /// Completes a sentence whose subject is the certificate, such as `expires in 3 days`.
+    /// Describes the expiry with a phrase such as `expires in 3 days`. The caller puts the
+    /// certificate's name in front of it.
     pub(crate) fn describe(self) -> String {
         let expires_at_ms = self.certificate.expires_at_ms;
         let distance = match expires_at_ms.abs_diff(self.now_ms) / DAY_MS {
@@ -74,13 +80,16 @@ impl ExpiryCheck {
         }
     }
 
-    /// Says how to renew the certificate. `node` is the only node that needs it, if that is known.
+    /// Returns advice on how to renew the certificate. If only one node is known to need the
+    /// renewal, `node` is its id.
     pub(crate) fn next_step(self, node: Option<u64>) -> String {
         let replace = |file: &str| {
             format!("replace {file}; a node loads it within an hour, or when it starts")
         };
         match (self.certificate.kind, self.certificate.managed) {
-            // A rotation locks out the clients that pin the CA before the current one.
+            // Rotating the CA locks out clients that still pin only the CA before the current one.
+            // Clients must therefore get the current CA before the rotation, and the new one after
+            // it.
             (CertificateKind::Ca, true) => {
                 "run `synod cert rotate-ca`; give clients the output of `synod cert ca` both before \
                  and after"

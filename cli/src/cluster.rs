@@ -1,8 +1,8 @@
 //! The commands that an operator runs against a running cluster.
 //!
 //! Most send one request to any node, with the client from `crate::admin`, and print the response.
-//! Those that need each node's own view, such as `status` and `top`, use `crate::node_clients`. A
-//! change that continues in the background is followed by `wait`.
+//! Those that need each node's own view, such as `status` and `top`, use `crate::node_clients`. The
+//! `wait` module tracks the progress of a change that continues in the background.
 
 pub(crate) mod api_key;
 pub(crate) mod args;

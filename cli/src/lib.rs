@@ -1,17 +1,18 @@
 //! The commands of `synod`: the server, the operator's tools and the terminal client.
 //!
-//! This crate is a thin layer. A node is `node::run` and a client is `synod_client::Client`; the code
-//! here parses the command line, calls them and prints the results. `args` defines the command tree
-//! and its help, and [`run`] passes the parsed command to its module:
+//! This crate is a thin layer. A node is `node::run` and a client is `synod_client::Client`; the
+//! code here parses the command line, calls them and prints the results. `args` defines the command
+//! tree and its help, and [`run`] passes the parsed command to its module:
 //!
 //! * `server` works on this machine's configuration file or data directory.
 //! * `cluster` operates a running cluster.
 //! * `user` chats as a user.
-//! * `admin` and `node_clients` find a cluster and connect to its nodes, for several of these.
-//! * The crates `demo` and `bench` are one command each.
+//! * `admin` and `node_clients` are helpers for several of these modules. They find a cluster and
+//!   connect to its nodes.
+//! * The commands `synod demo` and `synod bench` are in their own crates, `demo` and `bench`.
 //!
-//! A command returns its exit code or a `Failure`. Those, and whatever else `demo` and `bench` also
-//! need, are in the crate `common`.
+//! A command returns its exit code or a `Failure`. The types for both are in the crate `common`,
+//! together with the other code that this crate shares with `demo` and `bench`.
 
 mod admin;
 mod args;

@@ -1,15 +1,18 @@
 //! The `synod` binary: chooses the allocator and calls the library.
 
-/// Sessions, entries and rows are many small allocations that one thread makes and another frees.
-/// The system allocator spent an eighth of a loaded node's CPU on them.
+/// The global allocator is mimalloc.
+///
+/// Sessions, log entries and rows cause many small allocations that one thread makes and another
+/// frees. The system allocator spent an eighth of a loaded node's CPU time on these.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Pages of one size class above which a thread takes no page back from the shared pool.
+/// A thread that already owns more than this many pages of one size class does not reclaim pages
+/// from mimalloc's shared pool.
 ///
-/// mimalloc's default is no limit, so a thread that scans the tables comes to own most of the block
-/// cache's pages. Other threads cannot reuse what they evict from those pages
-/// (`docs/decisions/0086-allocator-pages.md`).
+/// By default there is no limit, so a thread that scans the tables ends up owning most of the block
+/// cache's pages. When other threads evict blocks from those pages, they cannot reuse the freed
+/// memory (`docs/decisions/0086-allocator-pages.md`).
 const RECLAIMED_PAGES_MAX: std::ffi::c_long = 4;
 
 fn main() -> std::process::ExitCode {
@@ -34,12 +37,14 @@ mod tests {
         line.trim_end_matches("kB").trim().parse::<usize>().unwrap() * 1024
     }
 
-    /// Measures the whole process, so it must stay the only test of this binary.
+    /// This test measures the memory of the whole process, so it must stay the only test of this
+    /// binary.
     #[test]
     fn idle_threads_do_not_keep_the_blocks_that_others_evicted_from_a_cache() {
         const THREADS: usize = 16;
         const BLOCKS: usize = 14_000;
-        /// Each scan reads large blocks and then small ones, which cannot reuse the former's space.
+        /// Each scan reads large blocks and then small ones. The small blocks cannot reuse the
+        /// space of the large ones.
         const BLOCK_BYTES: [usize; 2] = [5_120, 2_560];
         super::configure_allocator();
         let cache = Mutex::new(vec![Vec::new(); BLOCKS]);

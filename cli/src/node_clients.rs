@@ -21,8 +21,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::admin::{AdminArgs, operator_token};
 
-/// How long [`responding_addresses`] waits. It is generous, because recovery permanently removes
-/// the nodes that do not respond.
+/// How long [`responding_addresses`] waits for a node. The timeout is generous, because
+/// `synod recover` permanently removes the nodes that do not respond.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Cluster API clients for all known nodes. Connections are reused between queries.
@@ -44,13 +44,15 @@ impl NodeClients {
         let (target, context) = context::resolve(&admin.cluster)?;
         let ca_pem = target.ca_pem()?;
         let token = operator_token(admin)?;
-        // Report an unusable CA certificate now, instead of as a failure of every node.
+        // Check the CA certificate now. An unusable one is then reported once, instead of as a
+        // failure to connect to each node.
         synod_client::Config::new(Vec::new(), ca_pem.clone()).tls()?;
         let known = target.nodes.into_iter().collect();
         let clients = BTreeMap::new();
-        // After all nodes have changed address, an operator can pass one `--addr` together with the
-        // stale `--ctx`. Update that context only if its own token is used: by accepting it, the
-        // nodes prove that they belong to its cluster.
+        // If all nodes have changed address, an operator can pass one `--addr` together with the
+        // outdated `--ctx`, and the context is then updated with the new addresses. Do this only if
+        // the context's own token is used. By accepting that token, the nodes prove that they
+        // belong to the context's cluster.
         let uses_context_token = admin.token_file.is_none();
         let context = context.or_else(|| admin.cluster.ctx.clone().filter(|_| uses_context_token));
         Ok(NodeClients { ca_pem, token, known, clients, context })
@@ -138,7 +140,8 @@ impl NodeClients {
         let statuses = || replies.iter().map(|((_, status), _)| status);
         let is_refused =
             statuses().any(|status| matches!(status, Err(NodeRequestError::Status(_, 401))));
-        // A single 401 is not conclusive: that node may not know a new operator yet.
+        // Fail only if no node accepted the token. A 401 from a single node is not conclusive,
+        // because that node may not have learned of a new operator yet.
         if is_refused && statuses().all(Result::is_err) {
             let message = "no node accepts this operator token: run `synod operator claim`";
             return Err(Failure::new(Exit::NotAllowed, message));
@@ -177,8 +180,8 @@ impl NodeClients {
         } else {
             None
         };
-        // Drop the client of an unreachable node: its host name may resolve to another address by
-        // now.
+        // Do not reuse the client of an unreachable node. A new client resolves the host name
+        // again, which may have another address by now.
         let is_reachable = !matches!(status, Err(NodeRequestError::Unreachable(..)));
         (((address, status), metrics), is_reachable.then_some(node))
     }
@@ -197,8 +200,8 @@ impl NodeClients {
     }
 }
 
-/// Updates the context with the current nodes' addresses, before the nodes that it lists are
-/// removed.
+/// Updates the context with the addresses of the cluster's current nodes, so that it keeps working
+/// even after all the nodes that it originally listed have been removed.
 pub(crate) async fn refresh_context(admin: &AdminArgs) {
     if let Ok(mut nodes) = NodeClients::from_args(admin) {
         // Best effort: on failure the context keeps its addresses.
@@ -221,9 +224,12 @@ pub(crate) async fn responding_addresses(addresses: Vec<Address>, ca_pem: Vec<u8
     replies.into_iter().filter(responded).map(|(address, _)| address).collect()
 }
 
-/// Keeps one reply per node. Of several addresses that reach the same node, the first in sort order
-/// is kept. A node's advertised address that failed is dropped if the node responded at another
-/// one, because it may be meant for a different network.
+/// Keeps one reply per node. If several addresses reach the same node, the first in sort order is
+/// kept.
+///
+/// If a node responded at one address but not at the address that it advertises, the failure is
+/// dropped. The advertised address may be meant for a different network than the one that the CLI
+/// is on.
 fn dedup_by_node(mut replies: Vec<StatusWithMetrics>) -> Vec<StatusWithMetrics> {
     replies.sort_by_cached_key(|((address, _), _)| address.clone());
     let responding = replies.iter().filter_map(|((_, status), _)| status.as_ref().ok());
@@ -353,7 +359,8 @@ mod tests {
         };
         let both = [(1, "n1:7400"), (3, "n3:7400")];
         assert_eq!(after(&both), ["n1:7400", "n3:7400"]);
-        // The first address may belong to node 4, which did not respond.
+        // Now the cluster also has a node 4, which did not respond. `10.0.0.9:7400` may be its
+        // address, so that address is kept.
         let more = [both[0], both[1], (4, "n4:7400")];
         assert_eq!(after(&more), ["10.0.0.9:7400", "n1:7400", "n3:7400"]);
         assert_eq!(updated_addresses(&known, [].iter()), known, "no node responded");

@@ -1,7 +1,8 @@
 //! The commands that work on this machine's configuration file or data directory: preparing,
 //! running, checking and recovering one node.
 //!
-//! `start` runs the node, and `dev` sets one up and runs it for a developer. `inspect`, `rotate_key`, `restore` and `recover` need it to be stopped.
+//! `start` runs the node, and `dev` sets up and runs a node for a developer. `inspect`,
+//! `rotate_key`, `restore` and `recover` require the node to be stopped.
 
 pub(crate) mod args;
 pub(crate) mod config;

@@ -1,4 +1,5 @@
-//! No request, and no single account, takes a node on the shipped defaults away from its other users.
+//! Tests that, with the default settings, no request and no single account can make a node
+//! unavailable to its other users.
 //!
 //! The attacker and the bystander share one address, as they would behind a NAT.
 
@@ -39,7 +40,8 @@ fn with_target(test: impl AsyncFnOnce(&Target<'_>)) {
 }
 
 impl Target<'_> {
-    /// Returns a client that prepares an attack. An earlier attack may have overloaded the node.
+    /// Returns a client for the requests that set up an attack. The client retries, because an
+    /// earlier attack may have overloaded the node.
     fn preparing(&self, token: &str) -> RestClient {
         self.rest.with_token(token).retrying()
     }
@@ -114,7 +116,8 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_else(|| panic!("{value} is no string")).to_owned()
 }
 
-/// The longest text, of the character that JSON makes six times as long, with one word to search for.
+/// Returns a text of the maximum length, with one word to search for. The rest consists of a
+/// character that takes six bytes when escaped in JSON.
 fn largest_text() -> String {
     format!("word {}", "\u{1}".repeat(chat::limits::TEXT_BYTES_MAX - 5))
 }

@@ -10,8 +10,8 @@ use crate::synod::{TestHome, eventually, stderr};
 use serde_json::Value;
 use synod_client::Config;
 
-/// Stops these nodes gracefully and restarts them together on new ports. The nodes send their
-/// clients the other nodes' current addresses.
+/// Stops these nodes gracefully and restarts them together on new ports. While they stop, the nodes
+/// tell their clients the other nodes' current addresses.
 fn relocate(home: &TestHome, cluster: &mut TestCluster<'_>, nodes: &[usize]) {
     for node in nodes {
         let test_node = &mut cluster.nodes[node - 1];
@@ -92,11 +92,13 @@ fn nodes_that_move_together_find_each_other_through_a_peer() {
     load.wait_for_acks(40);
     let (runtime, sent) = load.stop();
 
-    // Neither node knows the other's new address, and node 1 knows neither.
+    // Move nodes 2 and 3 at the same time. Neither of them knows the other's new address, and node
+    // 1 knows neither of the new addresses.
     relocate(&home, &mut cluster, &[2, 3]);
     wait_for_addresses(&cluster, 1);
 
-    // Now all known addresses are stale, except for the peer that two configuration files name.
+    // Move all three nodes, so that every address they know is stale. Only node 1's new peer
+    // address is added to the configuration files of nodes 2 and 3.
     for node in 1..=3 {
         cluster.kill(node);
         cluster.nodes[node - 1].change_ports();
@@ -108,12 +110,14 @@ fn nodes_that_move_together_find_each_other_through_a_peer() {
     wait_for_addresses(&cluster, 3);
     assert_history(&runtime, &sent, &cluster.addresses(), &ca);
 
-    // The operator's context is stale too, until one address is given with `--addr`.
+    // The addresses in the operator's context are stale too. Passing one current address with
+    // `--addr` updates the context.
     eventually("the context is updated", || cluster.try_run(&["status", "--addr", "3"]).is_some());
     let nodes = home.run(&["node", "ls", "--ctx", "synod"]);
     assert!(nodes.status.success(), "{}", stderr(&nodes));
 
-    // A context whose own token was not used is not updated: it may belong to another cluster.
+    // If the command uses a token other than the context's own, the context is not updated, because
+    // it may belong to another cluster.
     let contexts = home.dir.path().join("config/synod/contexts");
     let other = contexts.join("other.toml");
     let token = contexts.join("synod.operator");

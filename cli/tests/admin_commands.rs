@@ -43,7 +43,8 @@ fn an_operator_manages_users(home: &TestHome, cluster: &TestCluster<'_>) {
 }
 
 fn an_operator_exports_and_erases_a_user(cluster: &TestCluster<'_>, api: &RestClient) {
-    // The key that `serde_json` reserves is ordinary text for the commands too.
+    // `serde_json` gives this key a special meaning. The CLI's commands must nevertheless treat it
+    // as ordinary text.
     const KEY: &str = "$serde_json::private::RawValue";
     let custom = json!({ "text": json!({ KEY: "[[1]]" }).to_string(), "inner": [KEY] });
     let backend = api.with_token(&create_api_key(cluster, "backend", &[]));

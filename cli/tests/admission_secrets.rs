@@ -1,5 +1,5 @@
-//! Tests on the shipped defaults that claims and join tokens can be listed and revoked, and that
-//! they end with the operator who created them.
+//! Tests, with the default settings, that claims and join tokens can be listed and revoked, and
+//! that they are revoked when the operator who created them is removed.
 
 use serde_json::{Value, json};
 

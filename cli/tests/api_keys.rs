@@ -25,7 +25,8 @@ async fn commands_manage_keys_and_page_the_audit_log_and_failures_are_logged_by_
         .await;
     audit_log_pages_and_filters(&cluster);
 
-    // Of two nodes, only the first votes.
+    // In a cluster of two nodes, only the first is a voter, so killing it leaves the cluster
+    // without a quorum.
     cluster.kill(1);
     wait_until("the failure is logged with its id", async || {
         api.with_token(&key).send(REQUEST, &[("x-request-id", "no-quorum")], b"").await;

@@ -66,8 +66,8 @@ fn backup_of_three_nodes_is_verified_and_restored_to_one() {
     let anna = token_path(&home, "anna");
     let as_anna = ["--addr", &address, "--ca", ca, "--token-file", &anna];
     for text in ["one", "two", "three"] {
-        // The nodes that just joined are still being promoted to voters. A refusal means that
-        // nothing was written, so a retry is safe.
+        // The send may be refused while the nodes that just joined are still being promoted to
+        // voters. A refusal means that nothing was written, so a retry is safe.
         synod::eventually("the message is stored", || {
             home.run(&[&["send", "ben", text][..], &as_anna].concat()).status.success()
         });

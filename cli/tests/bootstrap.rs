@@ -43,7 +43,8 @@ fn three_nodes_form_a_cluster_with_the_commands_that_init_prints() {
         let is_healthy = node["damaged"] == json!([]) && node["notReadyReasons"] == json!([]);
         is_healthy && node["diskFreeBytes"].as_u64() > Some(0)
     });
-    // These commands have a short timeout, which a node may miss on a busy machine.
+    // Retry these commands, because they have a short timeout, which a node may miss on a busy
+    // machine.
     for (command, expected, count) in [
         (&["status"][..], "nodes", 3),
         (&["shard", "ls"][..], "shards", 5),
@@ -83,8 +84,8 @@ fn join_token_admits_only_its_number_of_nodes() {
         home.run(&["start", "--config", late.config_path(), "--join", &cluster.join_token]);
     assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
     assert!(stderr(&refused).contains("synod node join-token"), "{}", stderr(&refused));
-    // A member's public key does not grant admission either: that node presents it on every
-    // connection.
+    // A node cannot join by presenting an existing member's public key either. That key is no
+    // secret, because the member presents it on every connection.
     let key = late.data.join("joining.key");
     let member_key = cluster.nodes[1].data.join("identity/key.pem");
     std::fs::copy(member_key, &key).expect("the joining key is writable");
@@ -109,8 +110,10 @@ fn join_token_admits_only_its_number_of_nodes() {
     wait_until_shown_as_ready(&cluster, "3");
 }
 
-/// `node show` reports a ready node as unreachable while the node that answers has no recent heartbeat
-/// from it, as just after it has joined.
+/// Waits until `node show` reports `node` as ready.
+///
+/// The responding node reports a ready node as unreachable until it has received a recent heartbeat
+/// from it, which can take a moment after that node has joined.
 fn wait_until_shown_as_ready(cluster: &TestCluster<'_>, node: &str) {
     eventually("the node is shown as ready", || {
         let shown = cluster.run_ok(&["node", "show", node]);

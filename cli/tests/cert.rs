@@ -102,7 +102,8 @@ fn ca_rotation_is_refused_until_all_nodes_are_up() {
     let refused_dry_run = home.run(&["cert", "rotate-ca", "--dry-run", "--ctx", "synod"]);
     assert_eq!(refused_dry_run.status.code(), Some(5), "{}", stdout(&refused_dry_run));
     cluster.restart(3);
-    // The command may go to any node, and they do not all notice the return at the same moment.
+    // The command may go to any node, and the nodes do not all notice at the same moment that node
+    // 3 is back.
     for node in 1..=3 {
         eventually("every node reaches all others", || {
             let listed = cluster.get_from(node, &["certificates"]);
@@ -128,7 +129,7 @@ fn health_and_doctor_announce_the_expiry_of_a_rotated_ca_until_it_is_rotated_aga
     node.environment = clock.to_vec();
     let mut cluster = TestCluster::bootstrap(&home, node, 1);
     wait_for_certificate_reports(&cluster);
-    // The first CA never expires.
+    // The first CA never expires, so replace it with one that does.
     cluster.run_ok(&["cert", "rotate-ca"]);
     cluster.kill(1);
     let hours = (10 * 365 - 10) * 24;

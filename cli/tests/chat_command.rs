@@ -171,14 +171,15 @@ fn piped_chat_delivers_every_message_once_and_in_order() {
     let all = [questions, answers, numbered("beside", 1), numbered("after", 5)].concat();
     assert_eq!(users.history(), all);
 
-    // The last message is edited even if it was never delivered to this device.
+    // `/edit` changes the user's last message even if that message was never delivered to this
+    // device. The new login creates such a device.
     assert!(users.run("alice", &["send", "bob", "typo"], "").status.success());
     assert!(users.run("alice", &["login", "alice"], "correct horse battery\n").status.success());
     let edited = users.run("alice", &["chat", "bob"], "/edit corrected\n");
     assert!(edited.status.success(), "{}", stderr(&edited));
     assert_eq!(users.history(), [all, vec!["corrected".to_owned()]].concat());
 
-    // An interrupted run does not claim that everything is stored.
+    // If the command is interrupted, its exit code must not suggest that all messages were stored.
     let mut alice = users.spawn_chat("alice", "bob");
     alice.run_command("/search corrected");
     harness::signal(alice.child.id(), "INT");
@@ -279,7 +280,8 @@ fn nodes_cannot_read_an_encrypted_conversation() {
     let texts = users.history();
     assert_eq!(texts.first().map(String::as_str), Some("in the open"));
     assert!(texts.len() > 31 && texts[1..].iter().all(String::is_empty), "{texts:?}");
-    // Commands without keys refer the user to `synod chat`.
+    // Commands that have no encryption keys, such as `history`, tell the user to use `synod chat`
+    // instead.
     let output = users.run("alice", &["history", "bob"], "");
     assert!(stdout(&output).contains("read it with `synod chat`"), "{}", stdout(&output));
     let refused = users.run("alice", &["send", "bob", "psst"], "");
@@ -288,13 +290,14 @@ fn nodes_cannot_read_an_encrypted_conversation() {
     let found = users.run("alice", &["search", "secret", "--with", "bob"], "");
     assert!(stdout(&found).is_empty() && stderr(&found).contains("`synod chat`"));
 
-    // A command first receives what the device has missed, so the message is printed and then found.
+    // Before it runs a slash command, the chat receives the messages that the device has missed. So
+    // the message appears twice: once when it arrives, and once as a search result.
     assert!(users.run("bob", &["chat", "alice"], "while you were away\n").status.success());
     let found = users.run("alice", &["chat", "bob"], "/search away\n");
     assert_eq!(stdout(&found).matches("while you were away").count(), 2, "{found:?}");
 
-    // A new login is a new device. Bob keeps the messages that he has read, although they could not
-    // be decrypted again.
+    // A new login is a new device, which cannot decrypt the earlier messages. Bob must nevertheless
+    // keep the messages that he has already read.
     let login = users.run("bob", &["login", "bob"], "correct horse battery\n");
     assert!(login.status.success(), "{}", stderr(&login));
     let list = users.run("bob", &["chat"], "");
@@ -336,7 +339,8 @@ fn search_finds_words_in_every_script() {
     let mut alice = users.spawn_chat("alice", "bob");
     alice.send_lines(&texts);
     assert_eq!(alice.finish(), Some(0));
-    // Newest first, so that every message is indexed once the first query has a result.
+    // Search for the newest message first. Once it is found, all earlier messages have been indexed
+    // too.
     for (query, text) in cases.into_iter().rev() {
         let mut found = String::new();
         eventually(&format!("`{query}` is found"), || {
@@ -347,7 +351,8 @@ fn search_finds_words_in_every_script() {
     }
 }
 
-/// Connects another device of `name`. It has no keys and sends handshakes unchecked.
+/// Connects another device of `name`. This client has no encryption keys, and sends any handshake
+/// that it is given without checking it.
 async fn raw_client(cluster: &TestCluster<'_>, name: &str) -> Client {
     let ca = std::fs::read(&cluster.ca).expect("the CA file");
     let config = Config::new(vec![cluster.nodes[0].client], ca);
@@ -357,7 +362,7 @@ async fn raw_client(cluster: &TestCluster<'_>, name: &str) -> Client {
     client
 }
 
-/// Sends `handshake` to alice as the step from `epoch`.
+/// Sends `handshake` to alice, as the key change from `epoch` to the next epoch.
 async fn send_handshake(from: &Client, epoch: u64, handshake: Handshake) -> Result<(), SendError> {
     let sealed = EncryptedPayload {
         epoch: Epoch(epoch),
@@ -458,9 +463,11 @@ fn offline_messages_are_sent_once_after_reconnecting() {
     eventually("the outbox is acknowledged", || chat("").status.success());
 }
 
-/// Replays terminal output and returns the text on the screen. The UI writes only the cells that
-/// changed, so its output cannot be searched directly. The screen grows as needed, because the UI
-/// takes its size from the controlling terminal if the tests run in one.
+/// Replays terminal output and returns the text on the screen.
+///
+/// The UI writes only the cells that changed, so its output cannot be searched directly. The
+/// simulated screen grows as needed, because the UI's size is not known in advance: if the tests
+/// run in a terminal, the UI uses that terminal's size.
 fn replay_screen(output: &str) -> String {
     let mut rows = Vec::<Vec<char>>::new();
     let mut row = 1;

@@ -59,7 +59,8 @@ fn reload_applies_limits_and_log_filter_or_nothing_on_error() {
     assert_eq!(result["applied"], json!(applied), "{result}");
     assert_eq!(result["needsRestart"], json!(["search.enabled"]));
     eventually("debug lines are logged", || node.log().contains(" DEBUG "));
-    // The three earlier registrations count against the new limit.
+    // The three earlier registrations count against the new limit, so at least one of the next two
+    // must be refused.
     eventually("the new limit applies", || !can_register("dan") || !can_register("eve"));
     assert!(!node.has_exited());
 }

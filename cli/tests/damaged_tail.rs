@@ -1,5 +1,7 @@
-//! One bit of a journal's last batch flips while most of the cluster is down. The node waits for
-//! the other voters instead of electing a leader without that batch, and `health` explains why.
+//! Tests a bit flip in the last batch of a node's journal while most of the cluster is down.
+//!
+//! The node must wait for the other voters instead of electing a leader without that batch, and
+//! `health` must explain why.
 
 #![allow(clippy::disallowed_methods, reason = "it watches and damages real processes in real time")]
 
@@ -54,7 +56,7 @@ fn damaged_last_batch_makes_a_node_wait_for_voters_or_an_operator() {
         assert!(log.contains("cutting a damaged last batch"), "{log}");
     };
 
-    // Only nodes 1 and 2 have the last messages.
+    // Kill node 3 partway through the load, so that only nodes 1 and 2 have the last messages.
     let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
     load.wait_for_acks(20);
     cluster.kill(3);
@@ -72,8 +74,8 @@ fn damaged_last_batch_makes_a_node_wait_for_voters_or_an_operator() {
     eventually("the wait ends by itself", is_verified);
     assert_history(&runtime, &sent, &all, &ca);
 
-    // A peer that kept running knows that the node had the truncated batch, and still lets it
-    // rejoin.
+    // Damage node 2's last batch again, but this time node 3 keeps running. Node 3 knows that node
+    // 2 once had the batch that is now truncated, and must still let node 2 rejoin.
     cluster.kill(1);
     std::thread::sleep(std::time::Duration::from_secs(2));
     cluster.kill(2);

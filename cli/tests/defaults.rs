@@ -1,5 +1,7 @@
-//! The features whose settings the other test harnesses override, on the shipped defaults: three
-//! real nodes, formed as the README says. `docs/testing.md` lists the overrides.
+//! Tests, with the default settings, the features whose settings the other test harnesses override.
+//!
+//! It uses three real nodes, formed into a cluster as the README describes. `docs/testing.md` lists
+//! the overrides.
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
@@ -101,7 +103,8 @@ fn the_daily_timers_fire_on_the_shipped_defaults() {
     eventually("the node is ready", || is_ready(cluster.nodes[0].operations));
     let ben = block_on(ExternalClient::register(api.address, "ben"));
     let download = block_on(a_file_is_stored_and_served(&ben.rest()));
-    // A jump of the clock makes requests time out.
+    // Retry requests from here on, because the test advances the nodes' clock in jumps, which makes
+    // requests time out.
     let api = api.retrying();
     let sign_in = || {
         let account = json!({ "userId": "ben", "password": PASSWORD });
@@ -110,7 +113,8 @@ fn the_daily_timers_fire_on_the_shipped_defaults() {
     };
 
     let advance = |seconds| elapsed.set_len(elapsed.metadata()?.len() + seconds);
-    // Periodic tasks sleep between their steps, so time has to pass in many small steps as well.
+    // Advances the clock in many small steps until `condition` holds. One large jump would not be
+    // enough, because periodic tasks sleep between their steps.
     let advance_until = |description: &str, condition: &mut dyn FnMut() -> bool| {
         // A sweep has hundreds of steps, and each needs real time for the node to wake up.
         let deadline = Instant::now() + TEST_TIMEOUT * 3;
@@ -129,7 +133,8 @@ fn the_daily_timers_fire_on_the_shipped_defaults() {
     advance(DAY_SECONDS).expect("writable");
     advance_until_logged(BACKUP_MADE, 2);
     advance_until_logged("compaction removed deleted messages", 1);
-    // At this speed the deletion can time out during its fsync, and then commits without a log line.
+    // Because the clock advances so fast, the deletion can time out during its fsync and then
+    // commit without being logged. So poll the file instead of waiting for a log line.
     let mut ben = sign_in();
     advance_until("the file that was never sent is deleted", &mut || {
         let (status, _) = block_on(ben.call(&download, json!(null)));
@@ -205,7 +210,8 @@ async fn a_file_is_stored_and_served(api: &RestClient) -> String {
     download
 }
 
-/// One message causes every kind of push; more of them fill a journal segment and are traced.
+/// Sends messages to an offline user. One message triggers every kind of push notification. The
+/// others fill a journal segment and are traced.
 async fn send_to_an_offline_user(config: Config, services: &mut Services) -> SentMessages {
     let anna = login(&config, &user("anna"), PASSWORD, "test").await.expect("the user exists");
     let (client, mut inbox) = Client::connect(config, anna).expect("a valid config");

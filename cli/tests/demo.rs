@@ -112,7 +112,8 @@ fn paused_nodes_do_not_fail_a_demo_without_chaos() {
     demo.wait_for_line("was not acknowledged");
     signal(nodes[0], "CONT");
     eventually("two nodes serve", || home.run(&["health"]).status.code() == Some(11));
-    // The demo reads back only from nodes that report ready, which happens later.
+    // Also wait until both nodes report that they are ready, which happens later than serving. The
+    // demo reads histories back only from ready nodes.
     let operations = [19_302, 19_322].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     eventually("both nodes are ready", || operations.into_iter().all(is_ready));
     demo.signal("INT");

@@ -93,7 +93,8 @@ fn health_finishes_within_a_second_while_two_of_three_nodes_hang() {
     let (_second, two) = hanging_node();
     let addresses = [one, fake_node(node_status(None), ""), two];
     let mut health = Value::Null;
-    // A busy machine may delay the command or the fake node, but not on every attempt.
+    // Retry, because a busy machine may delay the command or the fake node. One attempt that
+    // finishes in time is enough.
     eventually("health reports everything within a second", || {
         let started = Instant::now();
         let output = run(&home, &["health", "--json"], &addresses);
@@ -189,7 +190,7 @@ fn benchmark_skips_and_reports_a_node_that_is_down() {
 #[test]
 fn operator_sees_every_node_without_reachable_operations_ports() {
     let home = TestHome::new();
-    // As on separate machines, the advertised operations address is unreachable.
+    // Advertise an unreachable operations address, to simulate nodes that run on separate machines.
     let unreachable_port = "[advertise]\noperations = \"127.0.0.1:1\"\n";
     let prepare = |number| TestNode::prepare_with(&home, number, unreachable_port);
     let mut cluster = TestCluster::bootstrap(&home, prepare(1), 1);

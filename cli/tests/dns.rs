@@ -50,7 +50,8 @@ fn nodes_that_restart_while_dns_is_down_find_each_other() {
     assert_eq!(check["state"], "failed", "{check}");
     assert!(check["finding"].to_string().contains("n2.test (node 2) does not resolve"), "{check}");
     cluster.kill(3);
-    // Node 1 must keep the address of node 3, although this process of it never reaches that node.
+    // Restart node 1 while node 3 is down. Node 1 must still remember node 3's address after its
+    // next restart, even though it never reaches node 3 in between.
     cluster.restart(1);
     eventually("node 1 is back in the cluster", || is_ready(cluster.nodes[0].operations));
     cluster.kill(2);

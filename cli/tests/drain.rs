@@ -53,7 +53,8 @@ fn clients_leave_drained_and_stopped_nodes_without_loss_or_duplicates() {
     eventually("node 1 is ready again", || readiness(&cluster, 1) == Some(200));
     load.wait_for_acks(20);
 
-    // Drain locally with the node's key, as a pod's preStop hook does. This needs no undrain.
+    // Drain the node locally with its own key, as a Kubernetes pod's `preStop` hook does. Such a
+    // drain ends when the node restarts, so no `undrain` is needed.
     let connections_of = |node: &usize| connection_count(&cluster, *node);
     let busiest = [2, 3].into_iter().max_by_key(connections_of).expect("two nodes");
     let test_node = &cluster.nodes[busiest - 1];
@@ -78,14 +79,15 @@ fn clients_leave_drained_and_stopped_nodes_without_loss_or_duplicates() {
         cluster.restart(node);
         load.wait_for_acks(20);
     }
-    // A brief machine stall delays one of the two stops. Clients that fail to move would delay
+    // It is enough that one of the two nodes stopped in time. A brief stall of the test machine
+    // would delay just one stop, whereas clients that fail to move to another node would delay
     // both.
     assert!(stop_times.iter().any(|stop_times| *stop_times < STOP_TIMEOUT), "{stop_times:?}");
     let (runtime, sent) = load.stop();
     assert_history(&runtime, &sent, &all, &ca);
     receivers.assert_delivered(&sent);
 
-    // Stop the whole cluster. The last node outlives its quorum.
+    // Stop the whole cluster. The last node keeps running for a while after it has lost its quorum.
     cluster.nodes[0].terminate();
     cluster.nodes[1].terminate();
     eventually("node 3 is alone", || cluster.nodes[2].log().contains("quorum lost"));
@@ -95,7 +97,8 @@ fn clients_leave_drained_and_stopped_nodes_without_loss_or_duplicates() {
     assert_no_error_is_logged(&cluster);
 }
 
-/// Signs in at a node without a quorum. The request is handled on the background runtime.
+/// Tries to sign in at a node without a quorum, and asserts that the failure is logged. This covers
+/// a request that the node handles on its background runtime.
 fn assert_failed_request_is_logged(cluster: &TestCluster<'_>, node: usize) {
     let node = &cluster.nodes[node - 1];
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate");

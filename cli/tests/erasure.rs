@@ -1,5 +1,7 @@
-//! Deleted and expired messages on a real node: nothing that is served reveals them, their files
-//! are refused, and their bytes leave the disk. Data of an older format is refused.
+//! Tests deleted and expired messages on a real node: no response reveals them, requests for their
+//! files are refused, and their bytes are removed from the disk.
+//!
+//! Also tests that data in an older format is refused.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
@@ -20,7 +22,8 @@ use crate::synod::{TestHome, eventually};
 const LARGE_MESSAGES: usize = 64;
 const LARGE_BYTES: usize = 30_000;
 
-/// Returns [`LARGE_BYTES`] of 64 different characters, which compression shrinks only by a quarter.
+/// Returns a text of [`LARGE_BYTES`] bytes, drawn at random from 64 different characters.
+/// Compression can shrink such a text by only a quarter.
 fn incompressible_text(seed: usize) -> String {
     let hash =
         |index: usize| BuildHasherDefault::<DefaultHasher>::default().hash_one((seed, index));

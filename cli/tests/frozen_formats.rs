@@ -1,9 +1,10 @@
-//! Tests the compatibility promise: this build serves the data directory, the backups and the client
-//! stores that each release wrote.
+//! Tests the compatibility promise: this build serves the data directory, the backups and the
+//! client stores that each release wrote.
 //!
-//! `frozen_formats/VERSION.tar.gz` holds them, with the responses that the release gave. **An archive
-//! never changes.** To add that of a new version, run
-//! `SYNOD_FREEZE=1 cargo test --workspace --test binary frozen_formats`. Its keys protect nothing else.
+//! `frozen_formats/VERSION.tar.gz` holds that data, with the responses that the release gave. **An
+//! archive never changes.** To add the archive of a new version, run `SYNOD_FREEZE=1 cargo test
+//! --workspace --test binary frozen_formats`. The keys in an archive are not used for anything
+//! else.
 //!
 //! Certificates, sessions and events expire, so every process runs at a fixed date.
 
@@ -38,9 +39,12 @@ const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frozen_format
 const WRITTEN_AT: u64 = 1_767_225_600;
 /// The time at which an archive is opened. Its access tokens are still valid.
 const OPENED_AT: u64 = WRITTEN_AT + 20 * 60;
-/// Kinds of row that an archive may lack, because they exist only for moments or only after a long wait.
-/// `write` makes a pending cleanup, which a slow machine may finish early. `proto/golden` freezes their bytes.
-/// An `activity` row is written only below feature level 3, and the archive of 0.2 has it.
+/// Kinds of row that an archive may lack, because they exist only briefly or only after a long
+/// wait. `proto/golden` freezes their encoding instead.
+///
+/// For example, the `write` module creates a pending cleanup, but on a slow machine the cleanup may
+/// finish before the archive is made. An `activity` row is written only below feature level 3, but
+/// is covered by the archive of version 0.2.
 const UNARCHIVED_ROWS: [&str; 8] = [
     "activity",
     "device_backlog",
@@ -56,17 +60,20 @@ const UNARCHIVED_ROWS: [&str; 8] = [
 #[derive(Serialize, Deserialize)]
 struct Expected {
     api_key: String,
-    /// The backups and the log archive can restore this moment only by replaying every command.
+    /// A point in time that can be restored from the backups and the log archive only by replaying
+    /// every command.
     replay_to: String,
     reads: Vec<Read>,
 }
 
-/// A `GET` request with the API key, as `user` if there is one.
+/// A `GET` request and its expected response. The request uses the API key, and acts as `user` if
+/// that is set.
 #[derive(Serialize, Deserialize)]
 struct Read {
     user: Option<String>,
     path: String,
-    /// JSON, a list of JSON lines, or else the bytes in hex.
+    /// The response body: as JSON, as a list if it consists of JSON lines, or otherwise as its
+    /// bytes in hex.
     response: Value,
 }
 
@@ -91,8 +98,9 @@ impl Site {
         let script = format!(
             "#!/bin/sh\nLD_PRELOAD={library:?} CLOCK_BEHIND_FILE={behind:?} exec {binary:?} \"$@\"\n"
         );
-        // Another thread's child could inherit a descriptor that is open for writing, and a file
-        // with one cannot be executed. So a process of its own writes the script.
+        // Write the script from a separate process. If this process opened it for writing, a child
+        // spawned by another thread could inherit the descriptor, and a file that is open for
+        // writing cannot be executed.
         let mut tee = std::process::Command::new("sh");
         tee.args(["-c", "printf %s \"$0\" >\"$1\"", &script]).arg(&wrapper);
         assert!(tee.status().expect("sh runs").success());
@@ -169,7 +177,8 @@ impl Site {
     }
 
     fn assert_serves(&self, expected: &Expected) {
-        // A restore repeats the cleanup of deleted users.
+        // After a restore, the node runs the cleanup of deleted users again, so wait for it to
+        // finish.
         eventually("the deletion has finished", || {
             let user = self.call("GET /v1/admin/users/gone", &expected.api_key, None, b"");
             user["deletion"]["finished"] == true
@@ -178,7 +187,8 @@ impl Site {
             let actual = self.call(&format!("GET {path}"), &expected.api_key, user.as_deref(), b"");
             assert!(contains(&actual, response), "{path}\n  was {response}\n   is {actual}");
         }
-        // A retry is recognised, and the conversation goes on.
+        // Resending an archived message must be recognised as a retry, and a new message must get
+        // the next seq.
         let send = |id: &str| {
             let message = json!({ "groupId": "team", "messageId": id, "messageText": id });
             let body = message.to_string();
@@ -191,8 +201,8 @@ impl Site {
     }
 }
 
-/// Returns whether `actual` equals `expected`, apart from what a later version has added: fields, and
-/// the profiles of further users in an entry of the list.
+/// Returns whether `actual` equals `expected`, ignoring what later versions have added: new fields,
+/// and the profiles of additional users in an entry of the conversation list.
 fn contains(actual: &Value, expected: &Value) -> bool {
     match (actual, expected) {
         (Value::Object(actual), Value::Object(expected)) => {
@@ -213,12 +223,13 @@ fn contains(actual: &Value, expected: &Value) -> bool {
 
 fn assert_data_and_client_stores_are_served(archive: &[u8]) {
     let (mut site, expected) = Site::unpack(archive);
-    // The stores are read without a node.
+    // The client stores must be readable while no node is running.
     let list = stdout(&site.client("eve", &["chat"], ""));
     assert!(list.contains(write::LAST_SECRET), "{list}");
     site.start();
     site.assert_serves(&expected);
-    // The unsent message leaves the outbox, and both devices still have their keys.
+    // Check that the unsent message in dan's outbox is now sent, and that both devices still have
+    // their encryption keys.
     site.client_ok("dan", &["chat", "eve"], "a new secret\n");
     let found = site.client_ok("eve", &["chat", "dan"], "/search secret\n");
     for text in [write::LAST_SECRET, write::UNSENT_SECRET, "a new secret"] {

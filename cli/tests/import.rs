@@ -1,4 +1,4 @@
-//! `synod import` on the shipped defaults.
+//! Tests `synod import` with the default settings.
 
 use serde_json::{Value, json};
 use tests::{payload_items, wait_until};
@@ -6,7 +6,8 @@ use tests::{payload_items, wait_until};
 use crate::api::{create_api_key, start_default_cluster};
 use crate::synod::TestHome;
 
-/// A message to the group `team`, `number` seconds into 2015. Every 500th replies to the first.
+/// Returns a message to the group `team`, sent `number` seconds after the start of 2015. Every
+/// 500th message is a reply to the first one.
 fn message(number: u64) -> Value {
     let sender = ["ann", "bob", "guest"][number as usize % 3];
     json!({
@@ -26,7 +27,8 @@ fn ndjson(lines: &[Value]) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn import_survives_the_death_of_a_node_and_stores_nothing_twice() {
-    // Three requests: one stored already, one in part, and one not at all.
+    // Enough messages for three requests. When the import is resumed, one request is already
+    // stored, one is partly stored, and one is not stored at all.
     const MESSAGES: u64 = 2500;
     let home = TestHome::new();
     let (mut cluster, [api, ..]) = start_default_cluster::<3>(&home);
@@ -41,7 +43,8 @@ async fn import_survives_the_death_of_a_node_and_stores_nothing_twice() {
     let file = home.dir.path().join("history.jsonl");
     std::fs::write(&file, ndjson(&lines)).expect("writable");
     let args = ["import", file.to_str().expect("UTF-8")];
-    // As if an earlier run had been interrupted; and the next one begins with an election.
+    // Import the first lines, as if an earlier run had been interrupted. Then kill a node, so that
+    // the next run starts during an election.
     let first_lines = ndjson(&lines[..1504]);
     wait_until("the first lines are imported", async || {
         let response = backend.send("POST /v1/admin/import", &[], first_lines.as_bytes()).await;
@@ -71,7 +74,8 @@ async fn import_survives_the_death_of_a_node_and_stores_nothing_twice() {
         json!({ "userId": "bob", "role": "owner" })
     );
 
-    // In a later export, bob has left and a message was edited. The earlier one would readmit him.
+    // Import a later export, in which bob has left and a message was edited. After that, importing
+    // the earlier export again must be refused, because it would readmit bob.
     let later = home.dir.path().join("later.jsonl");
     lines[3]["members"] = json!(["ann"]);
     lines[4]["messageText"] = json!("edited");

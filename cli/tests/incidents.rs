@@ -1,5 +1,5 @@
-//! One cluster on the shipped defaults through an operator's mistakes and accidents: growth from
-//! one node, clock steps, backup and node keys, drains, and the loss of quorum.
+//! Takes one cluster with the default settings through an operator's mistakes and accidents: growth
+//! from one node, clock steps, backup and node keys, drains, and the loss of quorum.
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
@@ -97,7 +97,7 @@ fn a_second_node_gets_no_vote(home: &TestHome, cluster: &mut TestCluster<'_>) {
     for command in [["register", "alice"], ["register", "bob"], ["login", "alice"]] {
         eventually("the first node serves alone", || {
             let args = [&command[..], &["--ctx", "synod"]].concat();
-            // Exit code 5: an earlier attempt timed out but took effect.
+            // Accept exit code 5 too. It means that an earlier attempt timed out but took effect.
             matches!(home.run_with_stdin(&args, "correct horse battery").status.code(), Some(0 | 5))
         });
     }
@@ -110,8 +110,9 @@ fn a_second_node_gets_no_vote(home: &TestHome, cluster: &mut TestCluster<'_>) {
 }
 
 fn a_clock_step_does_not_enter_the_log(home: &TestHome, cluster: &TestCluster<'_>) {
-    // Each node in turn, so the conversation's leader is among them. The offsets differ because
-    // two equal ones would be a majority.
+    // Set each node's clock ahead in turn, so that the test covers whichever node leads the
+    // conversation's shard. Use a different offset for each, because two nodes with the same offset
+    // would form a majority that agrees on the wrong time.
     for (node, hours) in cluster.nodes.iter().zip([8, 9, 10]) {
         set_clock_ahead(node, hours);
         send(home, "at once");
@@ -135,7 +136,8 @@ fn a_clock_step_does_not_enter_the_log(home: &TestHome, cluster: &TestCluster<'_
 
 fn certificates_are_replaced_after_a_clock_step(cluster: &mut TestCluster<'_>) {
     cluster.kill(3);
-    // It issues itself certificates that no other node accepts yet.
+    // With its clock ahead, node 3 issues itself certificates that are not yet valid for the other
+    // nodes.
     set_clock_ahead(&cluster.nodes[2], 100 * 24);
     cluster.restart(3);
     eventually("node 3 has checked its certificates", || {
@@ -196,7 +198,7 @@ fn the_node_key_is_rotated(home: &TestHome, cluster: &mut TestCluster<'_>) {
     let config = std::fs::read_to_string(&file).expect("readable");
     std::fs::write(&file, format!("{config}[storage]\nnode_key = \"new.key\"\n"))
         .expect("writable");
-    // It exists only if this node has made a backup.
+    // Ignore errors: the backup key exists only if this node has made a backup.
     let _ = std::fs::remove_file(data.join("backup.key"));
     assert_eq!(doctor(), "ok");
     cluster.restart(3);

@@ -1,5 +1,8 @@
-//! One client cannot take a node down: a real process with 1,024 descriptors and a stderr that is
-//! never read, behind a trusted proxy. A node with spare capacity slows no client down.
+//! Tests that one client cannot take a node down, and that a node with spare capacity slows no
+//! client down.
+//!
+//! The node is a real process behind a trusted proxy, with 1,024 descriptors and a stderr that is
+//! never read.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -22,7 +25,8 @@ use crate::node_clients::{Release, TestCluster, TestNode};
 use crate::ports::free;
 use crate::synod::{TEST_TIMEOUT, TestHome, block_on, eventually};
 
-/// A script that runs the binary with low descriptor limits and a pipe without a reader as stderr.
+/// Writes a script that runs the binary with low file descriptor limits, and with its stderr going
+/// to a pipe that nobody reads. Returns the script's path.
 fn constrained_binary(home: &TestHome) -> PathBuf {
     let script = home.dir.path().join("constrained");
     let text = format!(
@@ -41,8 +45,11 @@ async fn sign_in(api: &RestClient, client: &str, name: &str, password: &str) -> 
     api.send("POST /v1/sessions", &[("X-Forwarded-For", client)], body.as_bytes()).await
 }
 
-/// While a port has more idle connections than the node has descriptors, an older connection
-/// writes enough to need new journal segments, and a new client signs in.
+/// Opens more idle connections to a port than the node has file descriptors, and checks that the
+/// node keeps working.
+///
+/// A new client must be able to sign in, and an older connection must be able to write enough
+/// messages that the node needs new journal segments.
 fn survives_idle_connections(cluster: &TestCluster<'_>) {
     let node = &cluster.nodes[0];
     assert_eq!(metric(node.operations, "process_max_fds") as u64, 1024, "the soft limit is raised");
@@ -68,7 +75,8 @@ fn survives_idle_connections(cluster: &TestCluster<'_>) {
             metric(node.operations, "process_open_fds") < 700.0,
             "{port} leaves the reserve alone"
         );
-        // With the default timeout, because the client must not wait for the idle connections.
+        // Use the default timeout, because a new client must get in without waiting for the idle
+        // connections to close.
         let session = runtime.block_on(synod_client::login(&config, &bob, PASSWORD, "test"));
         session.expect("a new client gets in");
         (0..40).for_each(|_| send("x".repeat(60 << 10)));
@@ -76,7 +84,10 @@ fn survives_idle_connections(cluster: &TestCluster<'_>) {
     assert!(metric(node.operations, "synod_connections_refused_total{reason=\"evicted\"}") > 0.0);
 }
 
-/// Each failed handshake on the peer port logs a line, until the pipe and the queue are full.
+/// Checks that the node drops log lines when nobody reads its stderr.
+///
+/// Each failed handshake on the peer port logs a line, so the test causes such failures until the
+/// pipe and the log queue are full.
 fn drops_log_lines(node: &TestNode) {
     eventually("log lines are dropped", || {
         for _ in 0..500 {
@@ -103,7 +114,8 @@ async fn shares_uploads(api: &RestClient) {
     assert_eq!(read_status(&mut bob.send_head("POST /asset", &expect, 1).await).await, 100);
 }
 
-/// The body is larger than the socket buffers, and is sent before the response is read.
+/// Checks that a client receives the response to a refused request, even if the body is larger than
+/// the socket buffers and the client sends all of it before it reads.
 async fn answers_refused_requests_with_large_bodies(api: &RestClient) {
     let body = vec![b' '; 16 << 20];
     for (request, header, status) in [
@@ -157,7 +169,8 @@ fn constrained_node_serves_others_while_one_client_attacks() {
     assert_eq!(node.exit_code(), Some(0));
 }
 
-/// Keeps the backlog on a slow machine below the length that admission control takes for overload.
+/// Maximum number of unacknowledged messages. On a slow machine, this keeps the backlog below the
+/// length that admission control treats as overload.
 const UNACKNOWLEDGED_MAX: usize = 200;
 
 /// Registers `name` and starts a client that discards what it receives.
@@ -204,7 +217,8 @@ fn bot_beside_slow_users_is_not_throttled_on_the_shipped_defaults() {
         (0..8).map(|n| runtime.block_on(start_client(&config, &format!("person-{n}")))).collect();
     // The node's counters may appear only with the first message.
     runtime.block_on(send_at_rate(&bot, Duration::ZERO, 1));
-    // A stalled machine really overloads the node, but not in every round.
+    // Retry, because a stall of the test machine can cause a real overload and thus refusals. One
+    // round without refusals is enough.
     eventually("a round of sends passes without a refusal", || {
         let before = refusal_count(node);
         let slow = people.iter().map(|person| send_at_rate(person, Duration::from_secs(1), 5));

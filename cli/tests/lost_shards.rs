@@ -1,5 +1,7 @@
-//! Three of six nodes are lost for good, on the shipped defaults. `synod shard repair` restarts their
-//! shards in the running cluster, and the lost nodes cannot start a second history.
+//! Tests the permanent loss of three of six nodes, with the default settings.
+//!
+//! `synod shard repair` restarts their shards in the running cluster, and the lost nodes must not
+//! be able to start a second history if they return.
 
 use api_types::cluster::ShardInfo;
 use harness::Polling;
@@ -33,9 +35,11 @@ async fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
         groups["shards"][0]["voters"].as_array().is_some_and(|voters| voters.len() == 5)
     });
     let shards = wait_until_balanced(&cluster);
-    // `health` adds every node to the context. So far it has only node 1, which may be among the lost.
+    // Run `health`, which also adds every node's address to the context. So far the context lists
+    // only node 1, which may be one of the nodes that the test loses.
     eventually("the cluster is healthy", || cluster.try_run(&["health"]).is_some());
-    // With the node that does not vote in group 0 among the lost, that group keeps its quorum.
+    // Choose the lost nodes so that they include the node that does not vote in group 0. That group
+    // then keeps its quorum.
     let meta: Vec<u64> =
         serde_json::from_value(cluster.shards()[0]["voters"].clone()).expect("ids");
     let gone = shards.iter().find(|it| it.voters.iter().any(|node| !meta.contains(node)));
@@ -96,7 +100,8 @@ async fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
     eventually("the cluster is healthy", || cluster.try_run(&["health"]).is_some());
     take_backup(&cluster);
 
-    // Alone, the removed nodes are a quorum of the old shard, and nobody tells them of the repair.
+    // Run only the removed nodes. They form a quorum of the old shard, and no other node is up to
+    // tell them about the repair.
     let survivors: Vec<usize> = (1..=6).filter(|id| !gone.voters.contains(&(*id as u64))).collect();
     survivors.iter().for_each(|node| cluster.kill(*node));
     gone.voters.iter().for_each(|node| cluster.nodes[*node as usize - 1].start(&home, None));

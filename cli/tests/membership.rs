@@ -49,8 +49,8 @@ fn cluster_grows_and_shrinks_under_load_without_loss() {
     // The context was written when node 1 was alone and lists only that node. The command must
     // still find the cluster after node 1 is gone.
     cluster.run_ok(&["node", "decommission", "1", "--wait", "2m"]);
-    // The token for replacing node 1 is now useless, and the error on the new machine must give the
-    // reason.
+    // Node 1 is gone, so the token for replacing it is now useless. A new node that tries to join
+    // with it must get an error that says why.
     let late = TestNode::prepare(&home, 6);
     let token = created["token"].as_str().expect("a token");
     let refused = home.run(&["start", "--config", late.config_path(), "--join", token]);
@@ -140,7 +140,8 @@ fn drain_transfer_and_pause_control_leaders_and_moves() {
     for output in [stdout(&blocked), stderr(&blocked)] {
         assert!(output.contains("moves are paused: synod rebalance pause --off"), "{output}");
     }
-    // Manually applied moves do not remove the node: it may hold the only copy of some files.
+    // Applying the moves by hand takes all of node 3's votes away, but must not remove the node,
+    // because it may hold the only copy of some files.
     let empty = Value::Array(vec![]);
     eventually("node 3's votes have moved", || {
         let is_idle = cluster.get(&["plan"])["moving"] == empty;
@@ -148,7 +149,8 @@ fn drain_transfer_and_pause_control_leaders_and_moves() {
         is_idle && applied.is_some_and(|applied| applied["moves"] == empty)
     });
     assert!(list_nodes(&cluster).iter().any(|node| node["node"] == 3));
-    // Skip the 25 s that the node would give its clients to move; it has none.
+    // Kill the node instead of stopping it. A graceful stop would wait 25 s for clients to move to
+    // other nodes, and this node has no clients.
     cluster.kill(3);
     cluster.run_ok(&["rebalance", "pause", "--off"]);
     let removed = run(&["node", "decommission", "3", "--wait", "2m"]);

@@ -63,7 +63,7 @@ fn forward(mut client: TcpStream, mut node: TcpStream, closed: &mpsc::Receiver<(
         request_seen.store(is_request, Ordering::SeqCst);
         node.write_all(&bytes[..length]).expect("the peer is connected");
         if is_request {
-            // Returns when the proxy drops the sender.
+            // Block until the proxy is dropped, which closes this channel.
             let _ = closed.recv();
             break;
         }
@@ -119,10 +119,11 @@ fn undo_reverts_only_the_matching_operation() {
         assert_eq!(state(), "ready");
     }
 
-    // A frozen shard would keep the node as its leader forever.
+    // The leadership of a frozen shard does not move, so a drain of its leader would never finish.
+    // `--wait` must report that.
     cluster.run_ok(&["shard", "freeze", "2"]);
     eventually("--wait reports the frozen shard", || {
-        // On a busy machine the one-second wait may end before the node responds.
+        // Retry, because on a busy machine the one-second wait may end before the node responds.
         let output = home.run(&["node", "drain", "1", "--wait", "1s", "--ctx", "synod"]);
         assert_eq!(output.status.code(), Some(6), "{}", stderr(&output));
         stderr(&output).contains("shard 2 is frozen: synod shard freeze 2 --off")

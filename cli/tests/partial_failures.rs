@@ -1,5 +1,5 @@
-//! Nodes that half work, on the shipped defaults: who serves, who sends its clients away, and what
-//! the operator is told.
+//! Tests partial node failures with the default settings: which nodes keep serving, which
+//! disconnect their clients, and what is reported to the operator.
 
 use api_types::cluster::ShardInfo;
 use serde_json::{Value, json};
@@ -48,7 +48,8 @@ async fn leaders_avoid_a_cut_link_and_an_isolated_node_sends_its_clients_away() 
     wait_for_health(&cluster, "healthy", "");
 }
 
-/// With two cut links, every node misses one other, so no leadership moves.
+/// Cuts two network links among four nodes, so that every node is unable to reach exactly one other
+/// node. With such a symmetric failure, no leadership moves.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn node_that_misses_only_the_leader_of_a_shard_disconnects_its_users() {
     let home = TestHome::new();

@@ -1,6 +1,8 @@
-//! Six real nodes on the shipped defaults: the Rust client encrypts through nodes that hold neither
-//! its users' nor its conversation's shard, and then that shard is lost. The other features are
-//! used in this way in `tests/integration/tests/remote_shards.rs`.
+//! Tests remote shards on six real nodes with the default settings.
+//!
+//! The Rust client uses encryption through nodes that hold neither its users' nor its
+//! conversation's shard, and then that shard is lost. `tests/integration/tests/remote_shards.rs`
+//! tests the other features through such nodes.
 
 mod merge;
 
@@ -24,7 +26,8 @@ async fn remote_shard_serves_encryption_and_is_merged_from_a_backup_when_lost() 
     let home = TestHome::new();
     let (mut cluster, apis) = start_default_cluster::<NODES>(&home);
     let shards = wait_until_balanced(&cluster);
-    // Node 1 once held every shard.
+    // Pick a shard that node 1 no longer holds. As the first node of the cluster, node 1 held every
+    // shard before the rebalancing.
     let remote = shards.iter().find(|it| !it.voters.contains(&1)).expect("node 1 holds only half");
     Box::pin(encryption(&cluster, &apis[0], remote)).await;
     Box::pin(merge::lose_a_shard_and_merge(&apis[0], &home, &mut cluster, &shards, remote)).await;

@@ -1,6 +1,8 @@
-//! Tests automatic repair. A node fetches the rows of a bad block while it runs. One that cannot open
-//! its tables or journal quarantines them, recovers under its old id or a new one, and reports it. It
-//! deletes nothing, and a second occurrence needs an operator.
+//! Tests automatic repair.
+//!
+//! A node with a bad block fetches the block's rows while it keeps running. A node that cannot open
+//! its tables or journal quarantines them, recovers under its old id or a new one, and reports
+//! this. It deletes nothing. If the damage occurs a second time, an operator must step in.
 
 #![allow(clippy::disallowed_methods, reason = "it watches and damages real processes in real time")]
 
@@ -75,8 +77,8 @@ fn damaged_tables_are_quarantined_rebuilt_and_reported() {
     load.wait_for_acks(60);
     cluster.kill(2);
     let data = cluster.nodes[1].data.clone();
-    // The short file that names the engine and its format stays intact, so the engine itself has to
-    // detect the damage.
+    // Corrupt only files of at least 64 bytes. The short file that names the storage engine and its
+    // format then stays intact, so the engine itself has to detect the damage.
     let tables = data.join("tables");
     corrupt_files(&tables, 64);
     load.wait_for_acks(20);
@@ -93,7 +95,8 @@ fn damaged_tables_are_quarantined_rebuilt_and_reported() {
     let health = || stdout(&home.run(&["health", "--operations", &operations, "--json"]));
     eventually("health reports the quarantined tables", || health().contains("tables.damaged-"));
 
-    // Damage them again while the first quarantine still exists: an operator must check this disk.
+    // Damage the tables again while the first quarantined copy still exists. The node must not
+    // repair itself a second time, because an operator must check this disk.
     cluster.kill(2);
     corrupt_files(&tables, 0);
     assert_ne!(cluster.start_expecting_exit(2), 0);
@@ -117,7 +120,8 @@ fn first_node_repairs_bad_blocks_without_a_restart_and_finds_its_peers_without_t
     let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
     load.wait_for_acks(60);
 
-    // A clean stop writes the rows to files, and empties the caches.
+    // Stop the node cleanly, so that its rows are written to files and are no longer cached. It
+    // will then have to read the block that is damaged below.
     cluster.stop(1);
     let data = cluster.nodes[0].data.clone();
     for entry in std::fs::read_dir(data.join("tables/rows")).expect("readable") {
@@ -170,7 +174,8 @@ fn node_with_a_damaged_journal_rejoins_under_a_new_id_without_loss() {
     let health = || stdout(&home.run(&["health", "--operations", &operations, "--json"]));
     eventually("health reports the quarantined journal", || health().contains("journal.damaged-"));
 
-    // Damage it again while the first quarantine still exists: an operator must check this disk.
+    // Damage the journal again while the first quarantined copy still exists. The node must not
+    // repair itself a second time, because an operator must check this disk.
     cluster.kill(2);
     corrupt_files(&data.join("journal"), 64);
     assert_ne!(cluster.start_expecting_exit(2), 0);
@@ -193,7 +198,7 @@ fn node_without_its_journal_never_reuses_its_id() {
     cluster.restart(2);
     wait_for_replacement(&cluster);
 
-    // Without its tables as well, the node does not know which peers could readmit it, so it
+    // If its tables are lost as well, the node does not know which peers could readmit it, so it
     // refuses to start.
     cluster.kill(2);
     std::fs::remove_dir_all(&quarantined(&data, "journal")[0])

@@ -16,7 +16,8 @@ use crate::synod::{TEST_TIMEOUT, TestHome};
 
 const PASSWORD: &str = "correct horse battery";
 
-/// Carries the frames of an earlier run of the client, so that the test decides when they arrive.
+/// A raw connection that stands for an earlier run of the client. The test sends that run's frames
+/// over it, and so controls when they arrive.
 struct OldConnection(FramedConnection);
 
 impl OldConnection {

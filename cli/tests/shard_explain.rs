@@ -123,12 +123,14 @@ impl FaultHarness<'_> {
             if explanation["verdict"] == fault.verdict {
                 break explanation;
             }
-            // This verdict holds for only three seconds, and the machine may have stalled for that
-            // long.
+            // The verdict `non_preferred_leader` holds for only three seconds, so the test may have
+            // missed it if the machine stalled for that long. Inject the fault again.
             if fault.verdict == "non_preferred_leader" && explanation["verdict"] == "healthy" {
                 (fault.inject)(self);
             }
-            // If the leader was replaced, it cannot take the shard back during the partition.
+            // If another node has become the leader, the old leader cannot take the shard back
+            // during the partition, so the expected verdict would never appear. Heal the fault and
+            // inject it again.
             let reports = explanation["evidence"][0].as_str().unwrap_or_default();
             let has_other_leader = ["leader 2", "leader 3"].iter().any(|it| reports.contains(it));
             if fault.verdict == "leader_unreachable" && has_other_leader {
@@ -301,7 +303,8 @@ const FOUR_NODE_CASES: &[FaultCase] = &[
                 let node = harness.cluster.get(&["nodes", "3"]);
                 node["votes"] == Value::Array(vec![]) && node["metadataVoter"] == false
             });
-            // Skip the 25 s that the node would give its clients to move; it has none.
+            // Kill the node instead of stopping it. A graceful stop would wait 25 s for clients to
+            // move to other nodes, and this node has no clients.
             harness.cluster.kill(3);
             eventually("node 3 is removed", || {
                 let nodes = harness.cluster.get(&["nodes"]);
@@ -328,8 +331,8 @@ const FOUR_NODE_CASES: &[FaultCase] = &[
     },
 ];
 
-/// Needs a small dedicated disk. Half of it, about 116 MiB, is the reserve, and half of the reserve
-/// can be released.
+/// This case needs a small dedicated disk. The node keeps half of that disk, about 116 MiB, as its
+/// reserve, and an operator can release half of the reserve.
 const DISK_NEARLY_FULL: FaultCase = FaultCase {
     name: "the preferred leader's disk is nearly full",
     inject: |harness| harness.disk.as_ref().expect("the small disk is mounted").fill_but(88),
@@ -351,7 +354,8 @@ const DISK_NEARLY_FULL: FaultCase = FaultCase {
     },
 };
 
-/// Needs the same disk, filled so far that no reserve is left to release.
+/// This case needs the same small disk as `DISK_NEARLY_FULL`. It fills the disk so far that no
+/// reserve is left to release.
 const DISK_FULL: FaultCase = FaultCase {
     name: "the preferred leader's disk is full",
     inject: |harness| harness.disk.as_ref().expect("the small disk is mounted").fill_but(4),

@@ -39,8 +39,11 @@ fn owning_shard(cluster: &TestCluster<'_>, slot: u16) -> (u64, u64, u64) {
         .expect("a shard owns the slot")
 }
 
-/// Splits the slot of a pair's conversation off its shard, with all slots above or below it.
-/// Returns the old and the new shard.
+/// Splits the shard that holds the conversation of user pair `pair`. Returns the ids of the old and
+/// the new shard.
+///
+/// The new shard gets the conversation's slot, and all slots above it if `above` is set, or
+/// otherwise all slots below it.
 fn split(cluster: &TestCluster<'_>, pair: usize, above: bool) -> (u64, u64) {
     let slot = slot_of(pair);
     let (shard, start, end) = owning_shard(cluster, slot);
@@ -175,7 +178,8 @@ fn shards_split_by_size_under_load_without_an_operator() {
     let load = BackgroundLoad::start(&config);
     load.wait_for_acks(20);
 
-    // Any two of the eight conversations exceed the threshold, so four shards are too few.
+    // Any two of the eight conversations together exceed the size at which a shard splits. They
+    // cannot fit in four shards, so the cluster must split some.
     let filler = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let filled = filler.expect("a runtime").block_on(fill_conversations(&config));
     eventually("a shard has split", || slot_ranges(&cluster).len() > 4);

@@ -1,4 +1,4 @@
-//! Transfers at 64 kbit/s, on the real binary with default settings.
+//! Tests transfers over a 64 kbit/s link, against the real binary with default settings.
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
@@ -19,11 +19,11 @@ use crate::api::start_default_cluster;
 use crate::synod::{TEST_TIMEOUT, TestHome};
 
 const TEXT_BYTES: usize = 62_000;
-/// More than the kernel buffers, so that the node's write blocks.
+/// This many messages exceed the kernel's socket buffers, so the node's write blocks.
 const MESSAGES: usize = 12;
-/// Reading this many at 64 kbit/s outlasts the timeouts of a connection.
+/// Reading this many messages at 64 kbit/s takes longer than the timeouts of a connection.
 const SLOW_MESSAGES: usize = 5;
-/// A page of this many outlasts the Rust client's request timeout.
+/// Reading a page of this many messages takes longer than the Rust client's request timeout.
 const PAGE_MESSAGES: usize = 2;
 /// The queue of a slow UDP link holds about a second of full packets.
 const QUEUED_PACKETS_MAX: usize = 8;
@@ -47,7 +47,7 @@ async fn slow_transfers_complete() {
         for (to, count) in [("ben", MESSAGES), ("cat", SLOW_MESSAGES), ("dan", page), ("eve", page)]
         {
             for number in 0..count {
-                // So many bytes may exceed the rate limit.
+                // Retry if necessary, because sending this many bytes may exceed the rate limit.
                 sender.send_retrying(sender.message(to, &format!("{to}{number}"), &text())).await;
             }
         }

@@ -1,5 +1,7 @@
-//! The real binary from end to end, in a few seconds: three nodes on the shipped defaults, formed
-//! with the operator's commands, lose a leader and no message.
+//! An end-to-end test of the real binary that takes a few seconds.
+//!
+//! Three nodes with the default settings are formed into a cluster with the operator's commands. A
+//! leader is then killed, and no message may be lost.
 
 use std::path::Path;
 
@@ -50,7 +52,8 @@ fn three_nodes_lose_no_message_when_a_leader_is_killed() {
     let leader = &mut cluster.nodes[leader_once_replicated(&operator, slot_of(0)) - 1];
     leader.kill();
     load.wait_for_acks(20);
-    // The senders of the dead leader's shards also get an answer before it returns.
+    // Before restarting the killed node, wait until every client has had a response. This includes
+    // the clients that send to the shards that the killed node led.
     load.wait_for_responses(tokio::time::Instant::now()).expect("two nodes serve every shard");
     leader.start(&home, None);
     leader.wait_until_serving();

@@ -54,7 +54,8 @@ fn trace_shows_timings_on_all_nodes_but_no_content() {
         let ben_session = login(&at_two, &ben, PASSWORD, "test").await.expect("the user exists");
         let (receiver, mut inbox) = Client::connect(at_two, ben_session).expect("valid");
         let (sender, _sent) = Client::connect(at_one, anna_session).expect("valid");
-        // The first message adds the conversation to both users' lists.
+        // Send one message before the one that is traced, because the first message also adds the
+        // conversation to both users' lists.
         let to = Recipient::User(ben);
         sender.send(to.clone(), MESSAGE_TEXT.to_owned()).await.expect("the send succeeds");
         inbox.next().await.expect("it is delivered");

@@ -1,12 +1,15 @@
-//! Tests a rolling upgrade of six real nodes with three replicas, under load. No send fails, and
-//! every acknowledged message can be read through every node, once and in order. Each build reads
-//! shards from the other. New formats are not written before all nodes can read them, and an old
-//! build refuses to start on data that it cannot read.
+//! Tests a rolling upgrade of six real nodes with three replicas per shard, under load.
 //!
-//! The next release is simulated: this build with one more field in remote queries and in their
-//! answers, and with one more feature level, at which it writes a new format. `cargo xtask upgrade`
-//! passes a build of changed sources in `SYNOD_NEXT_BINARY`. If `SYNOD_OTHER_BINARY` names the
-//! binary of an earlier release after 0.1, the test upgrades from that to this build instead.
+//! No send may fail, and every acknowledged message must be readable through every node, once and
+//! in order. Nodes of each build must be able to read shards from nodes of the other build. New
+//! formats must not be written before all nodes can read them, and an old build must refuse to
+//! start on data that it cannot read.
+//!
+//! The next release is simulated. It is this build with two additions: one more field in remote
+//! queries and in their answers, and one more feature level, at which it writes a new format.
+//! `cargo xtask upgrade` passes a build of changed sources in `SYNOD_NEXT_BINARY`. If
+//! `SYNOD_OTHER_BINARY` names the binary of an earlier release (later than 0.1), the test instead
+//! upgrades from that release to this build.
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
@@ -94,7 +97,8 @@ impl RemoteData {
         self.backend(node).as_user(&name_in(&self.shard, "user"))
     }
 
-    /// Reads the message in three ways through `node`, which must ask the shard's replicas.
+    /// Reads the message in three ways through `node`. That node does not hold the shard, so it has
+    /// to query the shard's replicas.
     fn assert_readable_through(&self, cluster: &TestCluster<'_>, node: usize) {
         let history = format!("GET /messages/{}", name_in(&self.shard, "group"));
         let search = format!("GET /v1/search?q={}", Self::TEXT);
@@ -132,13 +136,15 @@ fn assert_finish_refused(home: &TestHome, cluster: &TestCluster<'_>, queried: us
     );
 }
 
-/// Shows that the simulated release can expose a bug: writing the new format too early is detected.
+/// Checks that the upgrade tests can detect a real bug. If a release writes the new format too
+/// early, the nodes that still run the old build must stop.
 #[test]
 fn format_written_too_early_stops_the_old_nodes() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);
     cluster.upgrade(1, &Release::NextWritingEarly);
-    // Leading any group is enough, and node 1 gets its previous leaderships back.
+    // Node 1 writes the new format as soon as it leads any group. That happens without help from
+    // the test, because a restarted node gets its previous leaderships back.
     eventually("the other nodes stop", || cluster.nodes[1..].iter_mut().all(TestNode::has_exited));
     for test_node in &cluster.nodes[1..] {
         assert!(test_node.log().contains("stopped: "), "{}", test_node.log());

@@ -18,7 +18,8 @@ use transport::http::{Client, Method};
 use super::target::TargetCluster;
 use super::topology::{ConversationPlan, Topology};
 
-/// Concurrent requests. Each login costs a password hash on a node that may share this machine.
+/// Number of concurrent requests. It is low because each login makes a node compute a password
+/// hash, and that node may run on the same machine as the benchmark.
 const CONCURRENCY: usize = 8;
 /// Concurrent requests that need no password hash.
 const CONCURRENCY_WITHOUT_HASH: usize = 32;
@@ -44,7 +45,8 @@ pub(super) struct Provisioner<'a> {
     pub(super) prefix: String,
     password: String,
     admin_token: Option<&'a str>,
-    /// `admin_token`, once users are created with it instead of by registration.
+    /// The token with which users are created. It is unset while users can register themselves, and
+    /// is set to `admin_token` once a node has refused a registration.
     creation_token: OnceLock<&'a str>,
 }
 
@@ -79,8 +81,10 @@ impl<'a> Provisioner<'a> {
             .await
     }
 
-    /// Creates `count` users and logs in the first `logged_in`. Uses the admin API if there is a
-    /// token for it, which needs no password hashes and is not subject to the sign-in rate limits.
+    /// Creates `count` users and logs in the first `logged_in` of them.
+    ///
+    /// Uses the admin API if there is a token for it, because that API needs no password hashes and
+    /// is not subject to the sign-in rate limits.
     pub(super) async fn create_many_users(
         &self,
         count: usize,
@@ -109,7 +113,8 @@ impl<'a> Provisioner<'a> {
         owner: &Account,
         members: usize,
     ) -> Result<String, Failure> {
-        // While registration is closed, a user may not choose the id.
+        // Let the node generate the channel's id, because a user may not choose an id while
+        // registration is closed.
         let body = json!({ "kind": "channel" });
         let channel = self.post_group(owner, &body).await?;
         let path = format!("/v1/groups/{channel}/members");

@@ -72,7 +72,8 @@ pub struct BenchSendArgs {
     /// Also measure how long a new message takes to become searchable
     #[arg(long)]
     pub(crate) search: bool,
-    /// Register this webhook for every user's push notifications, which offline receivers then get
+    /// Register this webhook for every user, so that it gets the push notifications of offline
+    /// receivers
     #[arg(long, value_name = "URL")]
     pub(crate) push: Option<String>,
     /// Make receivers send delivery receipts

@@ -1,5 +1,7 @@
-//! `synod bench channel`: one owner posts to a channel with many connected members. Measures the
-//! time until the median and the last member have a post, and the nodes' memory per connection.
+//! `synod bench channel`: one owner posts to a channel with many connected members.
+//!
+//! It measures how long a post takes to reach half of the members and all of them, and the nodes'
+//! memory per connection.
 //!
 //! Posts are sent one at a time, with `POST /v1/messages`. A member's task only checks each post's
 //! seq and notes the time, and the posting task is woken once per post.
@@ -36,8 +38,8 @@ use crate::args::BenchChannelArgs;
 const DIAL_CONCURRENCY: usize = 16;
 /// Open files that the benchmark needs besides one per member.
 const FILES_RESERVE: u64 = 256;
-/// How long a connection may wait for the channel's head. A new member gets it only once the
-/// membership has reached the user's shard.
+/// How long a connection may wait for the channel's head (its latest seq). The node sends the head
+/// to a new member only once the user's shard has learned of the membership.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// A member that does not have a post after this time has missed it.
 const POST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -103,7 +105,8 @@ async fn measure(
     let memory_before = total_memory(args, target).await?;
     eprintln!("connecting {} members", members.len());
     let arrivals = Arc::new(PostArrivals::new(members.len()));
-    // Dropping the tasks closes their connections.
+    // Keep the reader tasks until the end of this function, because dropping them closes their
+    // connections.
     let _readers = connect_members(target, members, &arrivals).await?;
     eprintln!("sending {} posts", args.posts);
     let mut median_member = LatencyHistogram::new();
@@ -124,7 +127,8 @@ async fn measure(
         last_member.record(times[times.len() - 1] - sent_at);
     }
     let memory = memory_before.zip(total_memory(args, target).await?);
-    // A connection that closed after the last post would make the memory look smaller.
+    // Fail if a member has lost its connection since the last post, because the memory reading
+    // would then be too low.
     arrivals.check()?;
     let connected = args.connected.unwrap_or(args.members);
     Ok(ChannelResult { connected, median_member, last_member, memory })
@@ -181,8 +185,8 @@ async fn connect_member(
     }
 }
 
-/// Notes the arrival of each post, until the member misses one or loses its connection. Returns
-/// what happened.
+/// Records the arrival time of each post, until the member misses a post or loses its connection.
+/// Returns a description of that failure.
 async fn read_posts(conn: &mut FramedConnection, arrivals: &PostArrivals) -> String {
     let mut last_seq = 0;
     loop {
@@ -218,7 +222,7 @@ struct PostArrivals {
 #[derive(Default)]
 struct ArrivalState {
     times: Vec<Instant>,
-    /// What happened to the first member that failed.
+    /// A description of the first failure of any member.
     failure: Option<String>,
 }
 
@@ -252,7 +256,7 @@ impl PostArrivals {
 
     /// Waits until every member has the post, and returns the arrival times in ascending order.
     async fn wait_for_all(&self) -> Result<Vec<Instant>, Failure> {
-        // After a timeout, the count below is too low.
+        // A timeout needs no handling here: the check below then finds too few arrivals.
         let _ = timeout(POST_TIMEOUT, self.finished.notified()).await;
         self.check()?;
         let mut times = std::mem::take(&mut self.state().times);

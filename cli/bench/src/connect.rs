@@ -2,7 +2,8 @@
 //! connection and its total CPU time.
 //!
 //! Each connection is a separate device. The baseline memory is read after the accounts are created
-//! and before the first connection, so memory retained from password hashing is in both readings.
+//! and before the first connection. Any memory that the node retains from password hashing is thus
+//! in both the baseline and the final reading, and cancels out.
 
 use std::{rc::Rc, time::Duration};
 
@@ -27,7 +28,8 @@ const MEMORY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STABLE_SAMPLES: u32 = 8;
 /// Samples after which the benchmark stops waiting for memory usage to settle.
 const SETTLE_SAMPLES_MAX: u32 = 90;
-/// How long connections stay open after the window, while the final metrics are read.
+/// How long connections stay open after the measurement window, so that they are still open while
+/// the final metrics are read.
 const LINGER: Duration = Duration::from_secs(2);
 
 /// Runs the benchmark and prints the result.

@@ -28,10 +28,11 @@ use super::{
     wire::{self, PendingSend, RunClock},
 };
 
-/// Frames handled before the resulting output is written.
+/// Maximum number of incoming frames that are handled before the frames queued in response are
+/// written.
 const FRAMES_PER_BATCH: usize = 64;
-/// Unacknowledged sends per client in an open loop. Further sends are delayed, and the delay counts
-/// towards their latency.
+/// Maximum number of unacknowledged sends per client in an open loop (sending at a fixed rate).
+/// Further sends are delayed, and the delay counts towards their latency.
 const UNACKED_MAX: usize = 256;
 /// How long to wait for outstanding responses after the window ends.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -65,7 +66,9 @@ pub(super) struct WorkerState {
 
 impl WorkerState {
     /// Creates the default state: one message in flight, minimal message size and no arrival
-    /// tracking. Each thread needs its own, because sockets belong to the runtime that created
+    /// tracking.
+    ///
+    /// Each worker thread needs its own state, because sockets belong to the runtime that created
     /// them.
     pub(super) fn new(config: &synod_client::Config) -> Self {
         Self {
@@ -172,9 +175,10 @@ pub(super) struct ConnectionDriver {
     /// Messages sent so far, not counting resends.
     sent_count: u64,
     unacked: BTreeMap<u64, PendingSend>,
-    /// The last order number used in each conversation, if one message is sent at a time. Otherwise
-    /// the node assigns the numbers: a refusal would leave a gap, and every later message would be
-    /// refused too.
+    /// The last order number used in each conversation. Used only if one message is sent at a time.
+    ///
+    /// With several messages in flight, the node assigns the numbers instead. If the client
+    /// assigned them, one refusal would leave a gap, and every later message would be refused too.
     orders: Vec<u64>,
     next_target: usize,
     last_tag: u64,
@@ -287,8 +291,11 @@ impl ConnectionDriver {
         true
     }
 
-    /// Only a closed-loop sender with arrival tracking waits on `fully_delivered`. In other modes
-    /// it never fires, and registering a waiter would add a cost to every message.
+    /// Returns whether this connection must wait on `fully_delivered`, which is the case only for a
+    /// closed-loop sender with arrival tracking.
+    ///
+    /// In other modes that notification never fires, and registering a waiter would add a cost to
+    /// every message.
     fn waits_for_arrivals(&self) -> bool {
         self.state.arrivals.is_some() && self.closed_loop && self.is_sender()
     }
@@ -303,7 +310,8 @@ impl ConnectionDriver {
             return;
         }
         while self.in_flight() < self.state.in_flight_max {
-            // Read the clock for each message: its scheduled time identifies it.
+            // Read the clock again for each message, because messages are identified by their
+            // scheduled times.
             let now = Instant::now();
             if now >= self.window.end {
                 return;
@@ -359,13 +367,15 @@ impl ConnectionDriver {
                     stats.record_error(format!("{}: {}", problem.code, problem.detail));
                 }
                 if is_refusal && !self.closed_loop {
-                    // A resend would raise the offered load above the requested rate.
+                    // In an open loop, drop a refused message. Resending it would raise the offered
+                    // load above the requested rate.
                     self.unacked.remove(&response.tag);
                 } else if problem.retryable || problem.unknown {
                     let delay = Duration::from_millis(problem.retry_after_ms.max(5));
                     self.retry_at = Some(now + delay.min(RETRY_AFTER_MAX));
                 } else {
-                    // The order number was not consumed. The node may say which one it expects.
+                    // The failed send did not use up its order number, so the next message reuses
+                    // it. If the node says that it expects a higher number, use that one instead.
                     let unused = pending.order.max(1).max(problem.expected);
                     self.orders[pending.target_index] = unused - 1;
                     self.unacked.remove(&response.tag);

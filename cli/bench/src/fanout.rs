@@ -63,7 +63,8 @@ async fn measure(
         }
         None => (Vec::new(), None),
     };
-    // Use one thread: detecting a message's last arrival requires seeing all of its arrivals.
+    // Run all connections on one thread. Arrivals are counted per thread, and a message's last
+    // arrival can be detected only if all of its arrivals are counted together.
     let workers = WorkerPool::start(vec![(
         fanout_workload(args, target),
         client_slots(accounts, group, ticks),

@@ -19,7 +19,8 @@ use super::{
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The part of a page that is measured. Skipping the rest keeps the consumer cheap.
+/// The fields of a feed page that the benchmark needs. The other fields are not deserialized, so
+/// that the consumer uses little CPU.
 #[derive(Deserialize)]
 struct Page {
     events: Vec<Event>,
@@ -40,7 +41,8 @@ pub(super) struct FeedConsumer {
 
 /// What the consumer received within the measurement window.
 pub(super) struct FeedStats {
-    /// For each event, the time from its log entry to its arrival. The clocks must agree.
+    /// For each event, the time from the timestamp of its log entry to its arrival here. This is
+    /// accurate only if the nodes' clocks agree with this machine's.
     lag: LatencyHistogram,
     errors: u64,
     seconds: f64,

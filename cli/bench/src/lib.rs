@@ -13,7 +13,8 @@
 //! 1. `target` finds the nodes, `topology` assigns clients to conversations, and `accounts` creates
 //!    the users and groups.
 //! 2. `workers` spreads the connections over threads, where a `driver` runs each one. In a closed
-//!    loop a response triggers the next send. In an open loop the `pacer` does, at a fixed rate.
+//!    loop, the driver sends the next message when a response arrives. In an open loop, the `pacer`
+//!    triggers the sends at a fixed rate.
 //! 3. After the warm-up, `stats` records latencies and errors, and `usage` the CPU time of the
 //!    servers and of the load generator.
 

@@ -9,8 +9,9 @@ use tokio::{sync::mpsc, time::Instant};
 
 /// Ticks that may be queued for one client. Further ticks count as missed.
 pub(super) const BACKLOG_MAX: usize = 4096;
-/// Shortest sleep. At high rates the ticks of this interval share one wake-up of the pacer and the
-/// workers, and their delay counts towards the latency.
+/// The shortest time for which the pacer sleeps. At high rates, all ticks within this interval are
+/// handled in one wake-up of the pacer and the workers. The resulting delay counts towards the
+/// latency.
 const SLEEP_MIN: Duration = Duration::from_micros(200);
 
 /// Sends `rate` ticks per second from `from` to `until`, round robin over the clients. Returns the
@@ -37,7 +38,8 @@ pub(super) fn send_ticks(
         match client.try_send(at) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => missed += 1,
-            // Every client stops at `until`. One that stopped earlier has recorded the reason.
+            // The client has stopped. That is expected at `until`, so the tick counts as missed
+            // only if it is earlier. A client that stopped early has already recorded the reason.
             Err(mpsc::error::TrySendError::Closed(_)) => {
                 missed += u64::from(Instant::now() < until)
             }

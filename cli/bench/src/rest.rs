@@ -16,8 +16,11 @@ use super::{
     topology::Topology,
 };
 
-/// Returns a slot that only receives for each sender whom another user writes to. The other senders
-/// stay unconnected, because the node would deliver their own messages back to them.
+/// Returns a receive-only client slot for each REST sender who also receives messages from another
+/// user.
+///
+/// Senders who receive nothing from others get no connection, because the node would use it to
+/// deliver their own messages back to them.
 pub(super) fn receiver_slots(accounts: &[Account], topology: &Topology) -> Vec<ClientSlot> {
     let mut receivers = BTreeSet::<usize>::new();
     for (sender, targets) in topology.targets.iter().enumerate() {

@@ -1,7 +1,8 @@
 //! `synod bench send --search`: measures how long a new message takes to become searchable.
 //!
-//! One extra user sends a message with a unique word, and the receiver repeats a default search for
-//! that word until it finds the message. The probes run one at a time, on each node in turn.
+//! In each *probe*, an extra user sends a message with a unique word, and the receiver repeats a
+//! default search for that word until it finds the message. The probes run one at a time, on each
+//! node in turn.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -31,8 +32,8 @@ pub(super) struct SearchProbe {
 pub(super) struct SearchStats {
     /// For each probe, the time from sending the message to the response that contained it.
     found: LatencyHistogram,
-    /// How long the last probe had waited when the window ended. The load stops then, so its result
-    /// would not count.
+    /// How long the last probe had been waiting when the window ended. The load stops at that
+    /// point, so a result that arrived later would not be representative.
     unfinished: Duration,
     /// Requests that failed.
     errors: u64,

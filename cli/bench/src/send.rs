@@ -27,14 +27,16 @@ use crate::args::{BenchSendArgs, ReaderMode};
 
 /// Connections per worker thread. One thread handles about 20,000 responses per second.
 const CLIENTS_PER_THREAD: usize = 128;
-/// Leaves the remaining cores to the servers.
+/// Maximum number of worker threads. It is low in order to leave the remaining cores to the
+/// servers.
 const THREADS_MAX: usize = 2;
 
 /// Runs the benchmark and prints the result.
 pub(crate) async fn send(args: BenchSendArgs) -> CommandResult {
     let mut client = args.load.client.clone();
     if client.transport == Some(TransportArg::Rest) {
-        // Receivers need a connection.
+        // With the REST transport, only the senders use REST. Receivers still need a persistent
+        // connection, so use WebSocket for them.
         client.transport = Some(TransportArg::Ws);
     }
     let target = TargetCluster::discover(&client, &args.load.operations).await?;
@@ -226,7 +228,8 @@ impl Workload for SendWorkload {
         window: MeasurementWindow,
     ) {
         if state.rest && !slot.targets.is_empty() {
-            // A sender who also receives has a second slot for that.
+            // A REST sender does not need this connection. If it also receives messages, it has a
+            // second slot for receiving.
             drop(conn);
             return rest::send_messages(&state, slot, window).await;
         }

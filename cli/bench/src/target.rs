@@ -28,9 +28,11 @@ pub(super) struct TargetCluster {
 const OPERATIONS_PORT_OFFSET: u16 = 2;
 
 impl TargetCluster {
-    /// Resolves the command-line options, skipping nodes that do not accept connections.
+    /// Finds the cluster that the command-line options specify, skipping nodes that do not accept
+    /// connections.
     ///
-    /// One loopback address is enough: if an operations port responds at the demo's offset, the
+    /// For a local cluster, the loopback address of one node is enough. If that node's operations
+    /// port responds at `OPERATIONS_PORT_OFFSET` above its client port, as in `synod demo`, the
     /// other nodes are discovered through it.
     pub(super) async fn discover(
         args: &ClientArgs,

@@ -43,7 +43,8 @@ pub(super) fn fill(text: &mut String, size: usize, seed: u64) {
     let log_range = (1.0 + words.len() as f32 / RANK_OFFSET).ln();
     while text.len() < size {
         let random: u32 = rng.random();
-        // The high 24 bits choose the word by inverse transform sampling, the rest the punctuation.
+        // The high 24 bits of `random` choose the word, by inverse transform sampling. The
+        // remaining bits choose the punctuation.
         let uniform = (random >> 8) as f32 / (1 << 24) as f32;
         let rank = (RANK_OFFSET * ((uniform * log_range).exp() - 1.0)) as usize;
         let separator = match random % 16 {

@@ -10,16 +10,18 @@
 
 /// When receivers are sampled, one in this many is connected: enough to measure delivery latency.
 pub(super) const SAMPLE_ONE_IN: usize = 16;
-/// Conversations that share one offline receiver. The server limits how many conversations a user
-/// can be in, and more strictly how many of them other users can start.
+/// How many conversations use the same offline user as their receiver.
+///
+/// The number is bounded because the server limits how many conversations a user can be in, and
+/// more strictly how many of them other users can start.
 const CONVERSATIONS_PER_OFFLINE_USER: usize = 1_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ConversationPlan {
     /// User indexes.
     pub(super) members: Vec<usize>,
-    /// A direct conversation rather than a group. No other direct conversation has the same two
-    /// users.
+    /// Whether this is a direct conversation rather than a group. The plan never has two direct
+    /// conversations between the same two users.
     pub(super) direct: bool,
 }
 
@@ -58,8 +60,9 @@ impl Topology {
                 let is_online = connect_all || k % SAMPLE_ONE_IN == 0;
                 let next = (from + 1 + round % (users - 1)) % users;
                 let to = if is_online { next } else { users + k / CONVERSATIONS_PER_OFFLINE_USER };
-                // With three or more users, each pair occurs at most once in the first round. Later
-                // rounds may repeat a pair, so they use groups.
+                // Two users can have only one direct conversation. With three or more users, each
+                // pair occurs at most once in the first round, so that round can use direct
+                // conversations. Later rounds may repeat a pair, so they use groups.
                 ConversationPlan {
                     members: vec![from, to],
                     direct: round == 0 && (users > 2 || clients == 1),

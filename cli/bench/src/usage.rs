@@ -1,5 +1,5 @@
-//! Observes what a load costs: the CPU time of the servers and of the load generator during the
-//! measurement window, and the background work that the nodes have left at its end.
+//! Measures the cost of a load: the CPU time of the servers and of the load generator during the
+//! measurement window, and the nodes' backlog of background work when the window ends.
 
 use common::operations::{self, REQUEST_TIMEOUT};
 use common::scrape::Scrape;
@@ -10,7 +10,8 @@ use tokio::time::{sleep_until, timeout};
 
 use super::{stats::MeasurementWindow, target::TargetCluster};
 
-/// The gauges of background work, without their prefix `synod_`.
+/// The names of the gauges that report a node's backlog of background work, without their prefix
+/// `synod_`.
 const BACKLOG_GAUGES: [&str; 3] =
     ["push_backlog", "retention_lag_seconds", "log_archive_lag_entries"];
 
@@ -23,8 +24,10 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Waits until `window` has ended. `cargo xtask perf` reads its own counters when it sees the
-    /// two progress lines.
+    /// Waits until `window` has ended, and returns what was used during it.
+    ///
+    /// Prints one line when the measurement starts and one when it ends. `cargo xtask perf` reads
+    /// its own counters when it sees these lines.
     pub(super) async fn observe(target: &TargetCluster, window: MeasurementWindow) -> Usage {
         sleep_until(window.start).await;
         eprintln!("measurement started");
@@ -48,7 +51,7 @@ impl Usage {
     }
 }
 
-/// Returns the metrics of all nodes, or of none unless every operations port responds.
+/// Returns the metrics of all nodes. Returns an empty list if any operations port does not respond.
 async fn scrape_all(target: &TargetCluster) -> Vec<Scrape> {
     let texts = target.operations.iter().map(|port| operations::fetch_text(port, "/metrics"));
     let texts = join_all(texts).await.into_iter();

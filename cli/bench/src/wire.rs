@@ -12,12 +12,14 @@ use tokio::time::Instant;
 
 use super::text;
 
-/// Length of the timestamp at the start of each message text: four groups of four hex digits. As
-/// one word, it would add a new term to the search index with every message.
+/// Length of the timestamp at the start of each message text: four groups of four hex digits.
+///
+/// It is split into groups because, as a single word, it would add a new term to the search index
+/// with every message.
 const TIMESTAMP_BYTES: usize = 19;
 
-/// The time base of one run. Each message text starts with its scheduled send time relative to it,
-/// so receivers can compute the delivery latency.
+/// The start time of one benchmark run. Each message text begins with its scheduled send time,
+/// relative to this start, so that receivers can compute the delivery latency.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RunClock {
     started: Instant,
@@ -33,8 +35,8 @@ impl RunClock {
         RunClock { started: Instant::now(), started_ms: since_epoch.as_millis() }
     }
 
-    /// Returns the message ID for a device's `tag`. IDs ascend like those of the real client, but
-    /// need no system call.
+    /// Returns the message ID for the send that a device has numbered `tag`. The IDs ascend like
+    /// those of the real client, but generating them needs no system call.
     pub(super) fn message_id(self, tag: u64) -> String {
         format!("{:032x}", (self.started_ms << 80) | u128::from(tag))
     }

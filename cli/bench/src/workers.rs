@@ -71,7 +71,8 @@ impl<T: Send + 'static> WorkerPool<T> {
 
     /// Blocks until all connections are open. Fails if any of them cannot be opened.
     pub(super) fn wait_until_connected(self) -> Result<Self, Failure> {
-        // A thread that cannot connect exits, which drops its `ready` sender.
+        // A thread that cannot connect exits and drops its `ready` sender, so `recv` fails instead
+        // of blocking forever.
         if self.threads.iter().all(|_| self.ready.recv().is_ok()) {
             return Ok(self);
         }
@@ -135,15 +136,17 @@ async fn run_worker<W: Workload>(
 
 /// Waits for the start signal. Returns `None` if another connection could not be opened.
 ///
-/// Keeps reading meanwhile: the node closes a connection that answers no ping for five seconds, and
-/// opening thousands of connections takes longer than that.
+/// While it waits, this keeps reading from the connection so that pings are answered. The node
+/// closes a connection that answers no ping for five seconds, and opening thousands of connections
+/// takes longer than that.
 async fn wait_for_start(
     reader: &mut FrameReader,
     mut start_rx: StartSignal,
 ) -> Option<MeasurementWindow> {
     let drain = async {
         while let Ok(Some(_)) = reader.next().await {}
-        // The workload will notice the closed connection and count it.
+        // The connection has closed. Keep waiting for the start signal: the workload will then
+        // notice the closed connection and count it.
         std::future::pending().await
     };
     tokio::select! {

@@ -14,8 +14,8 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(5);
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
 
-/// A host and a port. Names sort before IP addresses: if a node is known by both, the name is the
-/// more stable one.
+/// A host and a port. DNS names sort before IP addresses, because a name is the more stable address
+/// for a node that is known by both.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Address {

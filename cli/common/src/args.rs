@@ -31,8 +31,8 @@ pub struct ClientArgs {
     /// Locates the cluster.
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// Use this session file, as written by `synod login`; by default, the session saved in the
-    /// context. For `bench`: an operator's token or an API key, needed if registration is closed
+    /// Use this session file, as written by `synod login`; by default, the context's session. For
+    /// `bench`, the file holds an operator's token or an API key, needed if registration is closed
     #[arg(long, value_name = "FILE", help_heading = CONNECTION_HEADING)]
     pub token_file: Option<PathBuf>,
     /// Connect over QUIC, WebSocket or WebTransport; by default QUIC, falling back to WebSocket if
@@ -85,7 +85,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let number: f64 = digits
         .parse()
         .map_err(|_| format!("invalid duration `{text}`: use a value such as `30s`"))?;
-    // humantime parses only the unit, because it rejects numbers such as `.5` and `1e3`.
+    // Use `humantime` for the unit only. The number was parsed above, because `humantime` rejects
+    // numbers such as `.5` and `1e3`.
     let unit = if digits == text { "s" } else { &text[digits.len()..] };
     let unit = humantime::parse_duration(&format!("1{unit}")).map_err(|error| error.to_string())?;
     let seconds = number * unit.as_secs_f64();

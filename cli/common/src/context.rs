@@ -40,8 +40,8 @@ pub struct Context {
     /// overwriting it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_copy: Option<String>,
-    /// Path to the session file, if it is not next to the context. A demo with `--data` stores it
-    /// in its own directory, for the next run.
+    /// Path to the session file, if it is not next to the context file. A demo that runs with
+    /// `--data` stores the session in its data directory, so that the next run can reuse it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<PathBuf>,
     /// Process ID of the demo that wrote this context.
@@ -155,8 +155,9 @@ impl ClientProfile {
 
     /// Saves the session for later commands and returns the file's path.
     ///
-    /// Tokens that another process has refreshed for the same device are not overwritten, because
-    /// reusing an old refresh token ends the session.
+    /// If another process has already saved newer tokens for the same device, they are kept.
+    /// Overwriting them would make a later command reuse an old refresh token, which ends the
+    /// session.
     pub fn save_session(&self, session: &Credentials) -> Result<PathBuf, Failure> {
         let file = self.session_file()?;
         let is_newer = |saved: Credentials| {
@@ -338,8 +339,8 @@ pub fn refresh(name: &str, current_nodes: impl FnOnce(&[Address]) -> Vec<Address
     }
 }
 
-/// Removes a context and its files if this process wrote it. A context that another demo has
-/// overwritten is left alone.
+/// Removes a context and its files if this process wrote the context. If another demo has since
+/// overwritten the context, it is not removed.
 pub fn remove_if_owned(name: &str) {
     let Ok(path) = context_file(name) else { return };
     if load(name).is_ok_and(|context| context.demo == Some(std::process::id())) {

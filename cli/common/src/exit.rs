@@ -17,7 +17,8 @@ pub enum Exit {
     Usage = 2,
     /// The named file, context or object does not exist.
     NotFound = 3,
-    /// Wrong password, ended session, not a member.
+    /// The caller is not allowed to do this, for example because the password is wrong, the session
+    /// has ended, or the user is not a member.
     NotAllowed = 4,
     /// The request was rejected, or another process holds a required resource.
     Rejected = 5,
@@ -30,7 +31,7 @@ pub enum Exit {
     /// The cluster serves requests, but with reduced fault tolerance.
     Degraded = 11,
     /// A message was lost, duplicated, reordered or not delivered, or the run was inconclusive.
-    /// Also, a backup or an inspected data directory is damaged.
+    /// This code is also used if a backup or an inspected data directory is damaged.
     VerificationFailed = 12,
 }
 
@@ -97,7 +98,7 @@ pub fn exit_for_status(status: u16) -> Exit {
         200..=299 => Exit::Ok,
         401 | 403 => Exit::NotAllowed,
         404 => Exit::NotFound,
-        // A server bug: a retry would fail in the same way.
+        // Status 500 indicates a bug in the server, so a retry would fail in the same way.
         500 => Exit::Internal,
         429 | 501..=599 => Exit::Unavailable,
         _ => Exit::Rejected,
@@ -162,7 +163,8 @@ pub fn request_failure(error: &RequestError) -> Failure {
     Failure::new(exit, error)
 }
 
-/// The client stops by itself only when its session has ended.
+/// Returns the failure to report when the client has stopped by itself, which it does only when its
+/// session has ended.
 fn session_ended() -> Failure {
     Failure::new(Exit::NotAllowed, "the session has ended; sign in again with `synod login`")
 }

@@ -3,9 +3,10 @@
 //! A command is a function from its arguments to an [`exit::CommandResult`]. It works in three
 //! steps:
 //!
-//! 1. It finds its cluster. The options in [`args`] name a saved [`context`] or give each
-//!    [`address`] directly. A node on this machine is also reachable through its [`operations`]
-//!    port, which [`node_config`] names and whose metrics [`scrape`] parses.
+//! 1. It finds its cluster. The options in [`args`] either name a [`context`], which is a saved
+//!    cluster profile, or give each [`address`] directly. A command can also reach a node on this
+//!    machine through the node's [`operations`] port. [`node_config`] finds that port in the node's
+//!    configuration, and [`scrape`] parses the metrics that the port serves.
 //! 2. It does its work, inside [`block_on`] if that is async. A long-running command listens for
 //!    [`signals`].
 //! 3. It prints the result through [`output`], and untrusted text through [`style`]. An error is an

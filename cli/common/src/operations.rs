@@ -23,7 +23,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// hang.
 pub const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// What a command presents at the protected routes of an operations port.
+/// The credential with which a command authenticates to the protected routes of an operations port.
 #[derive(Clone)]
 pub enum Credential {
     /// An operator's token.
@@ -82,8 +82,8 @@ pub async fn fetch_status_quickly(address: &Address) -> Result<NodeStatus, NodeR
     tokio::time::timeout(STATUS_TIMEOUT, fetch_status(address)).await.unwrap_or_else(timed_out)
 }
 
-/// Fetches `path` as raw text, whatever the HTTP status: the body of a failed readiness check gives
-/// the reason.
+/// Fetches `path` and returns the body as raw text, even if the HTTP status is an error. This lets
+/// the caller show the reason that a failed readiness check gives in its body.
 pub async fn fetch_text(address: &Address, path: &str) -> Result<String, NodeRequestError> {
     let (_, body) = send_request(address, Method::GET, path, None, "").await?;
     Ok(String::from_utf8_lossy(&body).into_owned())
@@ -135,14 +135,15 @@ pub async fn reload_config(
 ) -> Result<ConfigReload, Failure> {
     request_json(address, Method::POST, "/reload", Some(credential), "").await.map_err(|failure| {
         match failure.exit {
-            // Without a response it is unknown whether the node reloaded its configuration.
+            // No response arrived, so the node may have reloaded its configuration. Do not add a
+            // message that says it is unchanged.
             Exit::Unavailable => failure,
             _ => reload_failure(&failure),
         }
     })
 }
 
-/// Adds to a reload error that the configuration was not changed.
+/// Extends the message of a reload error to say that the configuration was not changed.
 pub fn reload_failure(failure: &Failure) -> Failure {
     Failure::new(failure.exit, format!("nothing was changed: {failure}"))
 }
@@ -155,8 +156,8 @@ pub async fn list_backups(
     request_json(address, Method::GET, "/backups", Some(credential), "").await
 }
 
-/// Opens an operator claim with a request signed by the node's own key. The response says where to
-/// redeem it.
+/// Asks a node to open a claim, which is then redeemed to become an operator. The request is signed
+/// with the node's own key. The response says where to redeem the claim.
 pub async fn open_claim(
     address: &Address,
     signed: &NodeSignedClaim,

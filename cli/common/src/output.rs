@@ -23,7 +23,8 @@ pub fn print_line(text: fmt::Arguments<'_>) {
             io::ErrorKind::BrokenPipe => Exit::Ok,
             _ => Exit::Internal,
         };
-        // No cleanup is skipped: the demo and running nodes do not print through here.
+        // Exiting here skips no cleanup, because the demo and running nodes do not print through
+        // this function.
         std::process::exit(exit as i32);
     }
 }

@@ -32,8 +32,8 @@ impl Scrape {
         })
     }
 
-    /// Returns a counter's increase per second since `before`. A decrease counts as a restart from
-    /// zero.
+    /// Returns a counter's increase per second since `before`. If the counter has decreased, it is
+    /// assumed to have restarted from zero.
     pub fn rate(&self, before: &Scrape, metric: &str, seconds: f64) -> Option<f64> {
         let now = self.sum(metric)?;
         let increase = now - before.sum(metric).unwrap_or(0.0);

@@ -118,8 +118,8 @@ pub fn size() -> TerminalSize {
     }
 }
 
-/// Replaces the characters of untrusted text that could control the terminal with spaces, and cuts
-/// the grapheme clusters that it would be slow to draw.
+/// Makes untrusted text safe to print. Replaces characters that could control the terminal with
+/// spaces, and truncates grapheme clusters that would be slow to draw.
 pub fn sanitize(text: &str) -> String {
     proto::text::limit_graphemes(text.replace(is_terminal_control, " "))
 }
@@ -130,8 +130,10 @@ pub fn is_terminal_control(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Returns the maximum number of columns that `c` occupies. A terminal that draws it narrower only
-/// leaves a gap at the end of the line.
+/// Returns the maximum number of columns that `c` may occupy in a terminal.
+///
+/// Overestimating is harmless: if a terminal draws the character narrower, that only leaves a gap
+/// at the end of the line.
 pub fn char_width(c: char) -> usize {
     match c {
         // Variation selector 16 turns the preceding character into a wider emoji.

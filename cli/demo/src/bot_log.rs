@@ -1,5 +1,7 @@
-//! The client-side history of a round: what the bots sent, the outcome of each send, and what they
-//! received. The checker compares it with the replicas' histories.
+//! Records what the bots sent, the outcome of each send, and what they received.
+//!
+//! The demo is verified in rounds. At the end of each round, the checker compares this client-side
+//! log with the histories that were read from the replicas.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +10,8 @@ use super::checker::{
     SendRecord,
 };
 
-/// Sends retained: more than the bots make in one round. If rounds cannot be verified, the bots
-/// pause at this limit.
+/// Maximum number of sends that are retained, which is more than the bots make in one round. If
+/// rounds cannot be verified, the bots pause at this limit.
 const SENT_MAX: usize = 100_000;
 
 /// The log of all bots for the current round, and the positions at which earlier rounds ended.
@@ -79,8 +81,11 @@ impl BotLog {
         self.sent.len() >= SENT_MAX
     }
 
-    /// Returns the checker's input for this round, up to the end of `histories`. Human users may
-    /// keep sending during the read-back; their later messages belong to the next round.
+    /// Returns the checker's input for this round, which ends with the last messages in
+    /// `histories`.
+    ///
+    /// Human users may keep sending while the histories are read from the replicas. Their later
+    /// messages belong to the next round.
     pub(crate) fn checker_input(&self, histories: &[ReplicaHistory]) -> CheckerInput {
         let ends = self.last_seqs(histories);
         let received = self.received.iter().map(|rows| {
@@ -104,8 +109,8 @@ impl BotLog {
 
     /// Ends the round, discards what was verified, and returns the number of verified messages.
     ///
-    /// A send with an unknown outcome is retained, because it may still be stored, unless a later
-    /// message of the same bot in that conversation already is.
+    /// A send with an unknown outcome is retained, because it may still be stored later. It is
+    /// discarded once a later message from the same bot has been stored in that conversation.
     pub(crate) fn finish_round(&mut self, histories: &[ReplicaHistory]) -> u64 {
         let ends = self.last_seqs(histories);
         let verified = ends.iter().zip(&self.base).map(|(end, base)| end - base).sum();
@@ -155,7 +160,7 @@ mod tests {
         log.record_outcome(first, SendOutcome::Acked { seq: 1 });
         assert_eq!(log.in_flight(), 0);
         log.record_delivery(1, 0, HistoryRow { seq: 1, tag: Some(first) });
-        // Sent by a human user while the replicas were being read.
+        // This message was sent by a human user while the replicas were being read.
         log.record_delivery(1, 0, HistoryRow { seq: 2, tag: None });
         log.record_delivery(0, 0, HistoryRow { seq: 2, tag: None });
         let histories = single_history(&[(1, Some(first))]);

@@ -179,7 +179,8 @@ impl SharedBotState {
         let (tag, line) = self.roster.parse_message(&message.sender, text);
         self.log.lock().record_delivery(bot, chat, HistoryRow { seq: message.seq, tag });
         let conversation = &self.roster.conversations[chat];
-        // Only one of the recipients displays the message.
+        // Every recipient runs this code, but the dashboard should show the message only once. The
+        // first member other than the sender displays it.
         let displaying_bot =
             conversation.members.iter().find(|member| Some(**member) != tag.map(|m| m.bot));
         let mut dashboard = self.dashboard.lock();
@@ -360,7 +361,8 @@ pub(crate) async fn resume_session(
     config: &synod_client::Config,
     session: Credentials,
 ) -> Option<Credentials> {
-    // Send no delivery receipts: pending messages are for the next client that uses this device.
+    // Send no delivery receipts, so that pending messages are still delivered to the next client
+    // that uses this device.
     let config = synod_client::Config { auto_confirm: false, ..config.clone() };
     let (client, mut inbox) = Client::connect(config, session).ok()?;
     let connected = async {

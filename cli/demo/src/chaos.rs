@@ -1,7 +1,7 @@
 //! Injects the scheduled faults, and heals each one afterwards.
 //!
-//! Only one node fails at a time, however many there are: two nodes may be a majority of a shard's
-//! three replicas.
+//! However many nodes the cluster has, only one fails at a time. Two failed nodes could be a
+//! majority of a shard's three replicas.
 
 use std::{sync::Arc, time::Duration};
 
@@ -105,7 +105,9 @@ impl FaultInjector {
                 sleep(POLL_INTERVAL).await;
             }
         });
-        // A node that was killed externally in the meantime is isolated too.
+        // The fault took effect if the other nodes detected the partition. It also counts if the
+        // node was killed from outside the demo in the meantime, because a dead node is cut off
+        // from the others too.
         if detected.await.is_ok() || self.cluster.state(index) != NodeState::Partitioned {
             self.dashboard.lock().mark_fault_effective(fault);
         }
@@ -118,7 +120,8 @@ impl FaultInjector {
         loop {
             match self.cluster.set_partitioned(index, partitioned).await {
                 Ok(()) => return Ok(()),
-                // A dead node needs no healing: it restarts without the partition.
+                // The request to heal the partition failed because the node has died. There is
+                // nothing left to heal, because the node restarts without the partition.
                 Err(_) if !partitioned && self.cluster.state(index) != NodeState::Partitioned => {
                     return Ok(());
                 }
@@ -148,7 +151,8 @@ mod tests {
             schedule: FaultSchedule::new(1),
         };
         injector.dashboard.lock().nodes[0].state = NodeState::Partitioned;
-        // Simulates the monitor task noticing the exit.
+        // Simulates the monitor task, which notices that the node's process has exited and marks
+        // the node as dead.
         let monitor = async {
             sleep(Duration::from_millis(1500)).await;
             injector.dashboard.lock().nodes[0].state = NodeState::Dead;

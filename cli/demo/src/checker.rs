@@ -68,8 +68,8 @@ pub(crate) struct CheckerInput {
     /// For each bot, the messages that it received, in arrival order.
     pub(crate) received: Vec<Vec<(ChatIndex, HistoryRow)>>,
     pub(crate) histories: Vec<ReplicaHistory>,
-    /// The demo injected no faults. External faults may have cost the cluster its quorum, so an
-    /// unanswered send is not an anomaly.
+    /// Whether the demo ran without injecting faults. In that mode, faults from outside the demo
+    /// may have cost the cluster its quorum, so an unanswered send does not count as an anomaly.
     pub(crate) no_chaos: bool,
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct Findings {
     pub(crate) examples: Vec<String>,
 }
 
-/// Limits only the examples; the counts are complete.
+/// Maximum number of anomaly descriptions that are kept. The counts still include every anomaly.
 const EXAMPLES_MAX: usize = 12;
 
 impl Findings {
@@ -127,7 +127,8 @@ pub(crate) fn check_round(input: &CheckerInput) -> Findings {
     for sent in &input.sent {
         let previous = checker.outcomes.insert(sent.tag, sent.outcome);
         assert!(previous.is_none(), "duplicate message tag: {:?}", sent.tag);
-        // A send from an earlier round was already counted there.
+        // Count only the unanswered sends of this round. A send that was carried over from an
+        // earlier round was already counted in that round.
         if sent.outcome == SendOutcome::Unknown
             && !input.no_chaos
             && sent.tag.number > checker.verified_count(sent.tag)
@@ -147,7 +148,7 @@ pub(crate) fn check_round(input: &CheckerInput) -> Findings {
     checker.into_findings(unanswered)
 }
 
-/// The subject of an anomaly, used to count each one once.
+/// Identifies what an anomaly is about, so that the same anomaly is counted only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum AnomalyKey {
     Message(MessageTag),
@@ -421,7 +422,8 @@ pub(crate) fn decide_verdict(findings: &Findings, run: RunSummary) -> Verdict {
     if !findings.is_clean() || run.crashes > 0 {
         Verdict::Fail
     } else if run.histories == 0 {
-        // Check this first: `acked` is only updated after a read-back.
+        // Check this before `acked`, which is updated only after the histories have been read back
+        // and would therefore be 0 too.
         Verdict::Incomplete("nothing was read back")
     } else if run.acked == 0 {
         Verdict::Incomplete("nothing was acknowledged")

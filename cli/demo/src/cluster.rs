@@ -23,7 +23,7 @@ const READY_POLL_INTERVAL: Duration = Duration::from_millis(40);
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a node may take to shut down gracefully before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Further attempts after a restarted node fails to become ready.
+/// How many more times a restart is attempted if the restarted node fails to become ready.
 const RESTART_RETRIES_MAX: u32 = 3;
 /// Lines of a node's log that are included in an error.
 const LOG_TAIL_LINES: usize = 12;
@@ -116,7 +116,7 @@ impl DemoCluster {
         Ok(())
     }
 
-    /// Logs the shards of each node that holds only some of them.
+    /// For each node that holds only some of the cluster's shards, logs which shards it holds.
     async fn log_placement(&self) {
         for node in self.layouts() {
             let status = operations::fetch_status(&node.operations.into()).await.ok();
@@ -149,8 +149,10 @@ impl DemoCluster {
         Ok(())
     }
 
-    /// Restarts a node and waits until it is ready. A node that exits instead is started again: the
-    /// run continues, and the crash counts against its verdict.
+    /// Restarts a node and waits until it is ready.
+    ///
+    /// If the node exits before it is ready, it is started again. The demo continues, but the crash
+    /// counts against the run's verdict.
     pub(crate) async fn restart(&self, index: usize) -> Result<(), Failure> {
         // The fault injector and the monitor may both try to restart the node.
         let _guard = self.nodes[index].restart_lock.lock().await;
@@ -160,8 +162,8 @@ impl DemoCluster {
             match self.wait_until_ready(index).await {
                 Err(failure) if retries < RESTART_RETRIES_MAX => {
                     retries += 1;
-                    // If the monitor took the process first, it has already logged and counted the
-                    // exit.
+                    // If the process handle is gone, the monitor task saw the exit first and has
+                    // already logged and counted it.
                     if let Some(mut process) = self.nodes[index].process.lock().await.take() {
                         let crashed = process.exit_status().is_none_or(is_crash);
                         self.dashboard.lock().crashes += usize::from(crashed);
@@ -179,7 +181,8 @@ impl DemoCluster {
         let node = &self.nodes[index];
         let deadline = Instant::now() + READY_TIMEOUT;
         while !operations::is_ready(&node.layout.operations.into()).await {
-            // The monitor may have seen the exit first and taken the process.
+            // The process handle is `None` if the monitor task saw the exit first and removed the
+            // handle.
             match node.process.lock().await.as_mut().map(NodeProcess::exit_status) {
                 Some(None) => {}
                 Some(Some(status)) => {
@@ -226,8 +229,10 @@ impl DemoCluster {
         matches!(process.kill().await, Ok(status) if status.signal() == Some(9))
     }
 
-    /// Partitions a node from all others, or heals it. Healing does not mark a node as serving if
-    /// it was restarted in the meantime.
+    /// Partitions a node from all other nodes, or heals that partition.
+    ///
+    /// Healing marks the node as serving only if it is still marked as partitioned. If the node was
+    /// restarted in the meantime, its state is left unchanged.
     pub(crate) async fn set_partitioned(
         &self,
         index: usize,

@@ -12,7 +12,8 @@ const RATE_HISTORY_SECONDS: usize = 40;
 const LATENCY_SAMPLES_MAX: usize = 2000;
 /// Log lines buffered for the line-based output. The oldest are dropped first.
 const LOG_LINES_MAX: usize = 1000;
-/// Bounds the memory of a demo that runs for days. No more faults are injected beyond it.
+/// Maximum number of faults that the demo injects. This bounds the memory use of a demo that runs
+/// for days.
 pub(crate) const FAULTS_MAX: usize = 10_000;
 
 /// The current phase of the demo.
@@ -83,8 +84,8 @@ pub(crate) struct Dashboard {
     pub(crate) chat: VecDeque<(String, String)>,
     pub(crate) verified: u64,
     pub(crate) findings: Findings,
-    /// Lines with the addresses and credentials for using the demo. The live screen takes and
-    /// prints them once.
+    /// Lines with the addresses and credentials for using the demo. The live screen removes them
+    /// from this field when it prints them, so they are printed only once.
     pub(crate) instructions: Vec<String>,
     /// Time from startup until the cluster and its accounts were usable.
     pub(crate) ready_after: Option<Duration>,

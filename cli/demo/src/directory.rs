@@ -1,7 +1,7 @@
 //! The demo's directory: a CA, node certificates, and each node's configuration file and data.
 //!
-//! A temporary directory is removed however the demo ends. One given with `--data` is kept, and can
-//! be run again with the same users and messages.
+//! A temporary directory is removed no matter how the demo ends. A directory given with `--data` is
+//! kept, so that the demo can be run again with the same users and messages.
 
 use std::{
     collections::BTreeMap,
@@ -54,13 +54,14 @@ pub(crate) struct DemoState {
     /// The secret with which the demo becomes an operator of its cluster.
     #[serde(default = "operator_secret")]
     pub(crate) claim: String,
-    /// That operator's token.
+    /// The token of the operator that the demo registers with `claim`.
     #[serde(default = "operator_secret")]
     pub(crate) operator: String,
-    /// The secret from which those of the sign-in links are derived.
+    /// The secret from which the secret of each sign-in link is derived.
     #[serde(default = "link_secret")]
     pub(crate) link_secret: String,
-    /// The sign-in links by page, for scripts. They are derived from the other fields.
+    /// The sign-in link of each page, stored so that scripts can read it from the file. The links
+    /// are derived from the other fields.
     #[serde(default)]
     links: BTreeMap<String, String>,
 }
@@ -292,8 +293,8 @@ fn lock_directory(path: &Path) -> Result<File, Failure> {
     Ok(lock)
 }
 
-/// Loads or creates the persistent state, checks it against the arguments, and saves it with this
-/// run counted.
+/// Loads or creates the persistent state, checks it against the arguments, increments its count of
+/// runs, and saves it.
 fn record_run(
     path: &Path,
     port_base: u16,
@@ -347,8 +348,8 @@ fn create_private_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Writes a certificate and its key. The key is written last and atomically, so its presence
-/// implies a complete certificate.
+/// Writes a certificate and its key. The key is written last and atomically, so if the key file
+/// exists, the certificate file is complete.
 fn write_cert_and_key(dir: &Path, name: &str, issued: &IssuedCertificate) -> io::Result<()> {
     fs::write(dir.join(format!("{name}.pem")), &issued.certificate_pem)?;
     write_private(&dir.join(format!("{name}.key")), issued.key_pem.as_bytes())

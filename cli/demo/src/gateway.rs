@@ -1,16 +1,18 @@
-//! The demo's load balancer for browsers, which also redeems its sign-in links.
+//! The demo's load balancer for browsers. It also handles the demo's sign-in links.
 //!
-//! A page must outlive the node that served it, and a browser trusts no node's certificate. So the
-//! demo serves each page on a loopback port of its own, and forwards every request to a node that is
-//! serving. Separate ports are separate origins, so one browser can hold both users' sessions.
+//! A page must keep working after the node that served it has died, and a browser does not trust
+//! the nodes' certificates. So the demo serves each page on its own loopback port, and forwards
+//! every request to a node that is serving. Separate ports are separate origins, so one browser can
+//! hold both users' sessions.
 //!
 //! A link has the form `http://ADDRESS/#demo=SECRET`. The page exchanges the secret for credentials
-//! at `/demo/credentials` of its own origin. Only this module answers there; a node does not, so no
-//! other cluster can be signed in to by a link. Each page has its own secret, so a user's link
-//! yields neither another user's password nor the operator's token.
+//! at `/demo/credentials` on its own origin. Only this module serves that path. Nodes do not, so a
+//! link cannot be used to sign in to any other cluster. Each page has its own secret, so a user's
+//! link reveals neither another user's password nor the operator's token.
 //!
-//! `Host` and `Origin` are not checked. Another site that reaches these ports, for example by DNS
-//! rebinding, lacks the secret, and the nodes answer any origin anyway.
+//! The `Host` and `Origin` headers are not checked. Another site could reach these ports, for
+//! example by DNS rebinding, but would gain nothing: it does not know the secret, and the nodes
+//! answer requests from any origin anyway.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -33,11 +35,12 @@ use super::{
 const CREDENTIALS_REQUEST: &str = "GET /demo/credentials?secret=";
 /// Hexadecimal digits in the secret of a link: 80 bits.
 const SECRET_DIGITS: usize = 20;
-/// Most open connections per page.
+/// Maximum number of open connections per page.
 const CONNECTIONS_MAX: usize = 128;
-/// Most bytes in a request's line and headers.
+/// Maximum size in bytes of a request's line and headers.
 const HEAD_BYTES_MAX: u64 = 64 << 10;
-/// Browsers open connections ahead of use, so this is generous.
+/// How long to wait for a request's line and headers. It is generous, because browsers open
+/// connections before they need them.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -48,7 +51,7 @@ pub(crate) struct DemoPage {
     pub(crate) address: SocketAddr,
     path: &'static str,
     secret: String,
-    /// The JSON for which the page exchanges the secret.
+    /// The credentials, as JSON, that the page receives in exchange for the secret.
     credentials: String,
 }
 
@@ -70,7 +73,8 @@ impl DemoPage {
     }
 }
 
-/// Returns the console and each human user's page, on the ports after those of the first node.
+/// Returns the pages to serve: the console, and one for each human user. They use the ports that
+/// follow the first node's ports.
 pub(crate) fn pages(state: &DemoState) -> Vec<DemoPage> {
     let console = ("console", "/console", json!({ "token": state.operator }));
     let users = state.people.iter().map(|(name, password)| {
@@ -89,7 +93,8 @@ pub(crate) fn pages(state: &DemoState) -> Vec<DemoPage> {
     pages
 }
 
-/// Derives the secret of one page's link, from which no other page's can be computed.
+/// Derives the secret of one page's link. Knowing it does not help to compute the secret of another
+/// page.
 fn page_secret(link_secret: &str, page: &str) -> String {
     let mut secret = secret_fingerprint(&format!("{page} {link_secret}"));
     secret.truncate(SECRET_DIGITS);
@@ -116,7 +121,8 @@ pub(crate) async fn start(
 async fn accept_loop(listener: TcpListener, page: Arc<DemoPage>, cluster: Arc<DemoCluster>) {
     let mut connections = JoinSet::new();
     loop {
-        // A failed connection concerns only the browser, which sees it close.
+        // Ignore the results of finished connections. A failure affects only the browser, which
+        // sees the connection close.
         while connections.try_join_next().is_some() {}
         if connections.len() >= CONNECTIONS_MAX {
             connections.join_next().await;
@@ -162,7 +168,9 @@ async fn read_head(browser: &mut BufReader<TcpStream>) -> io::Result<String> {
     Ok(head)
 }
 
-/// Makes the node close the connection after its response, so that the gateway routes each request.
+/// Rewrites a request's headers so that the node closes the connection after its response. The
+/// gateway can then choose a node anew for each request.
+///
 /// A WebSocket handshake is left as it is.
 fn without_keep_alive(head: &str) -> String {
     let is_header = |line: &str, name: &str| {

@@ -9,8 +9,8 @@
 //! # A run
 //!
 //! 1. `directory` writes a CA and each node's configuration, and `cluster` starts the nodes.
-//! 2. `run` creates the accounts, and the contexts through which other commands reach the demo.
-//!    Browsers reach it through `gateway`.
+//! 2. `run` creates the accounts, and saves the contexts (cluster profiles) with which other
+//!    `synod` commands connect to the demo. Browsers reach it through `gateway`.
 //! 3. In each round the `bots` chat and record what they see in `bot_log`, while `chaos` injects
 //!    the faults that `schedule` derives from the seed.
 //! 4. The bots pause, `readback` fetches every history from every node, and `checker` looks for
@@ -63,7 +63,9 @@ const CONTEXTS: [&str; 2] = [context::DEMO, "demo-bob"];
 
 /// Runs the demo and prints its verdict.
 pub fn run(args: DemoArgs) -> CommandResult {
-    // A future is compiled in the crate that polls it, and this crate is optimised for size.
+    // Run the future here instead of returning it to the caller. A future's code is compiled in the
+    // crate that polls it, and the demo's code should be compiled in this crate, which is optimised
+    // for size.
     common::block_on(demo(args))
 }
 

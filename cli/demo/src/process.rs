@@ -15,7 +15,7 @@ use std::{
 use rustix::process::Signal;
 use tokio::process::{Child, ChildStdin, Command};
 
-/// Signals that indicate a crash. All others are assumed to be sent externally.
+/// Signals that indicate a crash. Any other signal is assumed to have been sent by another process.
 const CRASH_SIGNALS: [Signal; 6] =
     [Signal::ABORT, Signal::BUS, Signal::FPE, Signal::ILL, Signal::SEGV, Signal::TRAP];
 

@@ -1,7 +1,8 @@
 //! Reads every conversation back from every node over the public REST API, for the checker.
 //!
-//! Each is read twice: with a linearizable read, and with `consistency=local`. The latter reads the
-//! node's own replica, or any replica if the node does not hold the shard.
+//! Each conversation is read twice from each node: with a linearizable read, and with
+//! `consistency=local`. The latter reads the node's own replica, or any replica if the node does
+//! not hold the shard.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -65,8 +66,8 @@ pub(crate) async fn read_all(
     join_all(per_node).await
 }
 
-/// Returns the linearizable history and the node's local one, giving the node time to catch up to
-/// the same seq.
+/// Reads a conversation from one node twice, first linearizably and then locally, and returns both
+/// histories. The local replica is given time to catch up with the first read.
 async fn read_linearizable_and_local(
     http: &Client,
     roster: &Roster,

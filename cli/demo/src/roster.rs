@@ -120,8 +120,10 @@ impl Roster {
         }
     }
 
-    /// Splits a message into its tag, if that names its sender, and its text. A human user may copy
-    /// a bot's text, tag included.
+    /// Splits a message into its tag and its text.
+    ///
+    /// The tag is ignored unless it names the message's sender, because a human user may copy a
+    /// bot's text, tag included.
     pub(crate) fn parse_message<'a>(
         &self,
         sender: &str,

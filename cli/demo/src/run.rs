@@ -40,10 +40,11 @@ use super::{
 };
 use crate::args::DemoArgs;
 
-/// Length of a round. Verifying this often keeps the bots' log small.
+/// Length of a round. The bots' log is verified and emptied after each round, so short rounds keep
+/// it small.
 const ROUND_LENGTH: Duration = Duration::from_secs(60);
-/// Length of a round with `--no-chaos`, where there is less to verify and the read-back would
-/// disturb benchmarks.
+/// Length of a round with `--no-chaos`. These rounds are longer, because there is less to verify,
+/// and reading the histories back would disturb benchmarks.
 const NO_CHAOS_ROUND_LENGTH: Duration = Duration::from_secs(600);
 /// How long to wait for outstanding deliveries after the read-back.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -130,7 +131,8 @@ impl DemoRun<'_> {
         tasks.spawn(async move {
             let on_exit = |index, status: std::process::ExitStatus| {
                 dashboard.lock().crashes += usize::from(is_crash(status));
-                // The channel is full only if a node keeps dying; one notification is then enough.
+                // Ignore a full channel. It fills up only if a node keeps dying, and then a
+                // notification to restart that node is already queued.
                 let _ = exit_tx.try_send(index);
             };
             cluster.monitor(on_exit).await;
@@ -173,7 +175,8 @@ impl DemoRun<'_> {
             clients.push(client);
             inboxes.push(inbox);
         }
-        // At the normal rate, the bots would flood the human users with messages.
+        // Add the human users to a group only if the bots send at the background rate. At the
+        // normal rate, the bots would flood them with messages.
         let is_background = self.args.no_chaos && self.args.run_for.is_none();
         let guests: Vec<UserId> =
             humans.iter().filter(|_| is_background).map(|session| session.user.clone()).collect();
@@ -354,7 +357,8 @@ impl DemoRun<'_> {
         shared: &SharedBotState,
     ) -> Result<(), Failure> {
         if self.args.no_chaos {
-            // Others are using the cluster, so keep running even if a bot fails.
+            // With `--no-chaos`, people or other programs use the demo's cluster, so keep it
+            // running even if a bot fails.
             self.stop.run_until_cancelled(sleep_until(until)).await;
             return Ok(());
         }
@@ -386,7 +390,8 @@ impl DemoRun<'_> {
             self.log(format_args!("verification is disabled from now on: {failure}"));
             return Ok(());
         }
-        // A node that has just stopped leaves its shards without a leader for a moment.
+        // If a node has just stopped, its shards are without a leader for a moment. Wait until a
+        // majority of the nodes is ready again.
         let deadline = Instant::now() + ELECTION_TIMEOUT;
         let mut live_nodes = self.live_nodes().await;
         while live_nodes.len() * 2 <= self.cluster.len() && Instant::now() < deadline {

@@ -48,12 +48,14 @@ const RECOVERY_TIME: Duration = Duration::from_millis(1500);
 /// Range of a fault's duration. Nodes declare a peer dead after 400 ms, so a shorter fault might go
 /// unnoticed.
 const DURATION: DurationRange = DurationRange { low_ms: 1500, high_ms: 3000 };
-/// Range of the pause between faults. Sends started up to 2 s after a fault count towards its
-/// stall, so the pause is longer than that.
+/// Range of the pause between faults.
+///
+/// Sends that start up to 2 s after a fault count towards the stall that is measured for that
+/// fault. The pause is longer, so that this period ends before the next fault begins.
 const PAUSE: DurationRange = DurationRange { low_ms: 2200, high_ms: 3500 };
 /// Range of the pause before the first fault, in which the bots start sending.
 const FIRST_PAUSE: DurationRange = DurationRange { low_ms: 1000, high_ms: 1600 };
-/// The shortest run that includes a fault for every seed.
+/// The shortest run time that is long enough for one fault, whatever the seed.
 pub(crate) const RUN_TIME_MIN: Duration = Duration::from_secs(5);
 
 /// An endless sequence of faults.

@@ -63,8 +63,8 @@ impl OutputMode {
     }
 }
 
-/// Displays the dashboard until `stop` is cancelled, then once more. Cancels `output_closed` if the
-/// output pipe is closed.
+/// Displays the dashboard until `stop` is cancelled, and then displays its final state. Cancels
+/// `output_closed` if the output pipe is closed.
 pub(crate) async fn show(
     dashboard: Arc<Mutex<Dashboard>>,
     clock: DemoClock,
@@ -95,7 +95,8 @@ async fn run_live(
     stop: CancellationToken,
     output_closed: CancellationToken,
 ) {
-    // The number of dashboard lines last drawn, and of permanent rows printed above them.
+    // `drawn` is the number of dashboard lines in the last frame. `above` is the number of rows
+    // that were printed above the dashboard and are never redrawn.
     let mut drawn = 0;
     let mut above = 0;
     loop {
@@ -147,8 +148,8 @@ fn redraw(permanent: &[String], lines: &[String], drawn: usize) -> io::Result<()
     for line in permanent {
         queue!(out, Clear(ClearType::FromCursorDown), Print(line), Print('\n'))?;
     }
-    // Disable wrapping, so that a line that is wider than computed is clipped instead of shifting
-    // the rest.
+    // Disable wrapping. If the terminal draws a line wider than was computed, the line is then
+    // clipped instead of pushing the following lines down.
     queue!(out, DisableLineWrap)?;
     for line in lines {
         queue!(out, Print(line), Clear(ClearType::UntilNewLine), Print('\n'))?;

@@ -36,8 +36,8 @@ impl StallTracker {
     /// Records a send that ran from `started` to `completed`.
     pub(crate) fn record_send(&mut self, started: Duration, completed: Duration) {
         for window in self.windows.iter_mut().rev() {
-            // Faults are sequential: a send that started too late for this one did so for all
-            // earlier ones.
+            // Faults are sequential. If a send started too late to count for this fault, it is too
+            // late for all earlier faults as well.
             if window.ended.is_some_and(|ended| started > ended + GRACE_PERIOD) {
                 break;
             }

@@ -64,8 +64,10 @@ fn format_groups(root: &Command) -> String {
     text
 }
 
-/// Adds examples to `command` and its subcommands. A command without subcommands shows all of its
-/// examples; any other shows the first example of each subcommand.
+/// Adds examples to the help of `command` and of its subcommands.
+///
+/// A command without subcommands shows all of its examples. A command with subcommands shows the
+/// first example of each subcommand.
 fn add_examples(command: Command, parent_path: &str) -> Command {
     let path = format!("{parent_path} {}", command.get_name());
     let examples = if command.has_subcommands() {

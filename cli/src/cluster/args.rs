@@ -74,10 +74,11 @@ pub(crate) enum ShardCommand {
 pub(crate) struct RepairShardsArgs {
     #[command(flatten)]
     pub(crate) admin: AdminArgs,
-    /// Remove these nodes for good, and carry out the plan. Name every unreachable node
+    /// Permanently remove these nodes and carry out the plan. Every unreachable node must be listed
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     pub(crate) remove: Vec<u64>,
-    /// Start these shards without their users and conversations if no node has a copy
+    /// If no node has a copy of these shards, restart them empty, losing their users and
+    /// conversations
     #[arg(long, value_name = "SHARDS", value_delimiter = ',', requires = "remove")]
     pub(crate) accept_loss: Vec<u32>,
 }
@@ -109,8 +110,8 @@ pub(crate) struct DrainNodeArgs {
     /// ID of the node, as shown by `synod node ls`
     #[arg(required_unless_present = "config")]
     pub(crate) node: Option<u64>,
-    /// Drain the local node that uses this configuration file, until it restarts. Requires read
-    /// access to the node key instead of an operator token
+    /// Drain the local node that uses this configuration file; the drain lasts until the node
+    /// restarts. Requires read access to the node key instead of an operator token
     #[arg(long, value_name = "FILE", conflicts_with_all = ["node", "ctx", "addr", "token_file", "dry_run"])]
     pub(crate) config: Option<PathBuf>,
     /// Show what would move, without changing anything
@@ -256,8 +257,8 @@ pub(crate) enum OperatorCommand {
     Invite {
         #[command(flatten)]
         admin: AdminArgs,
-        /// Authenticate with the key of the local node that uses this configuration file, for when
-        /// no operator token is left. Requires read access to the node key
+        /// Authenticate with the key of the local node that uses this configuration file. Use this
+        /// if no operator token is left. Requires read access to the node key
         #[arg(long, value_name = "FILE", conflicts_with_all = ["ctx", "addr", "token_file"])]
         config: Option<PathBuf>,
     },
@@ -308,7 +309,8 @@ pub(crate) enum SettingsCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
-    /// List cluster changes and administrative acts with who made them, oldest first
+    /// List changes to the cluster and other administrative actions, and who performed them, oldest
+    /// first
     Ls {
         #[command(flatten)]
         admin: AdminArgs,
@@ -324,7 +326,8 @@ pub(crate) enum AuditCommand {
         /// List at most this many records
         #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
         limit: u32,
-        /// Continue a list that reached its limit, from the position that it printed
+        /// Continue a listing that stopped at its limit; pass the position that the earlier listing
+        /// printed
         #[arg(long, value_name = "NEXT")]
         after: Option<String>,
     },
@@ -459,8 +462,8 @@ pub(crate) enum CertCommand {
     RotateTokenKey {
         #[command(flatten)]
         admin: AdminArgs,
-        /// Also reject everything signed with earlier keys, as needed after a key was stolen.
-        /// Devices get new tokens automatically; invitations become invalid
+        /// Also reject everything that was signed with earlier keys; use this if a key was stolen.
+        /// Devices get new tokens automatically, but existing invitations become invalid
         #[arg(long)]
         retire_old: bool,
         /// Check that the rotation is possible and list the keys that would be valid, without

@@ -1,5 +1,5 @@
-//! `synod backup now` and `synod backup ls`, which call running nodes unless `ls` is given a
-//! directory. The other backup commands are in `server::restore`.
+//! `synod backup now` and `synod backup ls`. Both send requests to running nodes, except that `ls`
+//! can also list a local directory. The other backup commands are in `server::restore`.
 
 use std::time::Duration;
 

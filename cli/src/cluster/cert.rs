@@ -105,13 +105,18 @@ async fn rotate_node_certificates(RotateCertArgs { admin, node }: RotateCertArgs
 }
 
 /// Lists the `requested` nodes that still have the same certificate as in `before`, or returns
-/// `None` if there are none. The node that reported `now` may lag and not know of the request yet.
+/// `None` if there are none.
+///
+/// The certificates are compared because `now` may come from a node that lags behind and has not
+/// seen the renewal request yet. Its list then shows no pending request, although nothing has been
+/// renewed.
 fn pending_renewals(
     before: &CertificateList,
     requested: &[u64],
     now: &CertificateList,
 ) -> Option<String> {
-    // A node that has been removed meanwhile gets no certificate.
+    // Wait only for nodes that are still listed. A node that was removed from the cluster in the
+    // meantime never gets a new certificate.
     let entries = now.nodes.iter().filter(|entry| requested.contains(&entry.node));
     let pending = entries.filter(|entry| {
         let old = before.nodes.iter().find(|old| old.node == entry.node);
@@ -151,7 +156,8 @@ async fn rotate_ca(admin: &AdminArgs) -> CommandResult {
     let before = cluster.certificates().await?;
     // If a rotation is already in progress, only wait for it.
     if before.rotation.is_none() {
-        // Naming the generation makes the request idempotent.
+        // Include the current CA's generation in the request, so that repeating the request cannot
+        // start a second rotation.
         let generation = before.ca.as_ref().map(|ca| ca.generation.into());
         let started = cluster.rotate_ca(&RotateCaRequest { generation, dry_run: false }).await;
         started.map_err(|error| match error {
@@ -177,9 +183,10 @@ async fn rotate_ca(admin: &AdminArgs) -> CommandResult {
     })
 }
 
-/// Describes what the CA rotation still waits for, or returns `None` if it is done. The rotation
-/// started at, or was in progress at, `before`. The node that reported `now` may lag and not know
-/// of it yet.
+/// Describes what the CA rotation is still waiting for, or returns `None` if it is done.
+///
+/// `before` is the certificate list from when the rotation was started or found in progress. `now`
+/// may come from a node that lags behind and has not seen the rotation yet.
 fn pending_ca_rotation(before: &CertificateList, now: &CertificateList) -> Option<String> {
     let generation = |certs: &CertificateList| certs.ca.as_ref().map_or(0, |ca| ca.generation);
     let step = before.rotation.as_ref().map(|rotation| rotation.step);
@@ -188,9 +195,11 @@ fn pending_ca_rotation(before: &CertificateList, now: &CertificateList) -> Optio
     rotation_progress(now).or_else(|| (generation(now) < next).then(lagging))
 }
 
-/// Returns the failure for a CA rotation whose outcome is unknown. It must not suggest a retry: if
-/// the rotation has finished by then, the same command starts another one, which locks out clients
-/// that still trust only the original CA.
+/// Returns the failure for a CA rotation whose outcome is unknown.
+///
+/// The failure must not suggest simply running the command again. If the first rotation has
+/// finished by then, the command starts a second one, which locks out clients that still trust only
+/// the original CA.
 fn unknown_outcome(reason: &dyn std::fmt::Display) -> Failure {
     let advice = "the rotation may have started and will then continue in the background: check its \
          progress with `synod cert ls`. Retry only if that still shows the old CA";

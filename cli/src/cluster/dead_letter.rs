@@ -1,4 +1,4 @@
-//! `synod dead-letter ls|retry|forget`: lists, retries or discards push notifications that could
+//! `synod dead-letter ls|retry|discard`: lists, retries or discards push notifications that could
 //! not be delivered.
 
 use api_types::cluster::DeadLetterList;

@@ -54,7 +54,7 @@ impl BundleContents {
     }
 
     fn add_missing(&mut self, item: impl Into<String>, reason: impl ToString) {
-        // An error message may quote secret input.
+        // Redact the reason too, because an error message may quote secret input.
         self.missing.push((item.into(), redact::text(&reason.to_string())));
     }
 
@@ -86,7 +86,8 @@ pub(crate) async fn bundle(args: BundleArgs) -> CommandResult {
     let mut contents = BundleContents::default();
     contents.add_skipped("dead-letters", "their failure reasons may contain webhook URLs");
     let (nodes, ports) = query_nodes(&args.operations).await.unwrap_or_else(|failure| {
-        // Even without a context, a bundle of local information is useful.
+        // The nodes cannot be queried, for example because there is no context. Continue anyway,
+        // because a bundle with only local information is still useful.
         contents.add_missing("nodes", failure);
         (Vec::new(), Vec::new())
     });
@@ -129,8 +130,10 @@ async fn query_nodes(args: &OperationsArgs) -> Result<(Vec<NodeResponses>, Vec<A
     Ok((addresses.zip(join_all(responses).await).collect(), Vec::new()))
 }
 
-/// Stores each node's responses under its ID. A node that did not respond is identified by its
-/// client address in another node's status, or else gets a name that cannot be mistaken for an ID.
+/// Adds each node's responses to the bundle, in a directory named after the node's ID.
+///
+/// If a node did not respond, its ID is found by looking up its client address in the other nodes'
+/// statuses. If that fails too, the directory gets a name that cannot be mistaken for an ID.
 fn add_node_responses(contents: &mut BundleContents, nodes: Vec<NodeResponses>) {
     let status = |(_, responses): &NodeResponses| -> Option<NodeStatus> {
         proto::json::from_str(responses.first()?.as_ref().ok()?).ok()

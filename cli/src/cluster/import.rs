@@ -1,7 +1,7 @@
-//! `synod import`: sends a file of JSON lines to the cluster, one part after another.
+//! `synod import`: sends a file of JSON lines to the cluster, in parts of one request each.
 //!
-//! It reads the file twice. The first pass finds out how the [`members`] of existing groups differ from
-//! the file's, and the second sends that difference with the other lines.
+//! It reads the file twice. The first pass finds out how the [`members`] of existing groups differ
+//! from those in the file. The second pass sends these differences along with the other lines.
 
 mod members;
 
@@ -25,7 +25,8 @@ use transport::client_listener::REQUEST_BODY_BYTES_MAX;
 use self::members::{FileMembers, MemberChanges};
 use crate::admin::{AdminArgs, admin_client, print_response};
 
-/// A part ends at either limit. It is stored in well under a request's timeout.
+/// Maximum number of lines in a part. A part ends when it reaches this limit or the byte limit. The
+/// limits keep a part small enough for the cluster to store it well within a request's timeout.
 const PART_LINES_MAX: usize = ImportCounts::CHANGED_LINES_MAX;
 const PART_BYTES_MAX: usize = 256 << 10;
 /// How long one part is retried while the cluster is unavailable.
@@ -36,8 +37,8 @@ const BAR_WIDTH: u64 = 30;
 pub(crate) struct ImportArgs {
     /// A file with one JSON object per line: a user, a group, members or a message; `-` for standard input
     file: PathBuf,
-    /// Give groups the file's members even if that readmits a user who has left or was removed, or changes
-    /// a group that has live messages
+    /// Make each group's members match the file, even if that readmits a user who has left or was
+    /// removed, or changes a group that has live messages
     #[arg(long)]
     force_members: bool,
     #[command(flatten)]
@@ -133,19 +134,19 @@ fn open_seekable(path: &Path) -> io::Result<File> {
     Ok(copy)
 }
 
-/// Returns the next line. One that is too long is cut, and will be refused.
+/// Returns the next line. A line that is too long is truncated, and will be refused later.
 fn read_line(input: &mut impl BufRead) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     input.take(REQUEST_BODY_BYTES_MAX as u64 + 1).read_until(b'\n', &mut line)?;
     Ok((!line.is_empty()).then_some(line))
 }
 
-/// Collects lines into parts, and sends those.
+/// Collects lines into parts, and sends each part to the cluster in one request.
 struct Upload {
     cluster: AdminClient,
     progress: Progress,
     part: Vec<u8>,
-    /// For each line of the part, the number of the file's line that caused it.
+    /// For each line of the part, the number of the line in the file that it came from.
     numbers: Vec<u64>,
     /// See [`MemberChanges::compared_lines`].
     compared_lines: BTreeSet<u64>,
@@ -172,11 +173,14 @@ impl Upload {
         let part = Bytes::from(std::mem::take(&mut self.part));
         let result = with_retries(|| self.cluster.import(part.clone())).await;
         let mut counts = result.map_err(|error| self.explain(error))?;
-        // A part is so short that all its changed lines are listed. They are counted again below.
+        // The loop below counts the changed lines again, so reset the response's count. No line is
+        // missed, because a part is short enough for the response to list all of its changed lines.
         counts.changed = 0;
         for ChangedLine { line, field } in std::mem::take(&mut counts.changed_lines) {
             let line = self.number_in_file(line);
-            // The cluster compares the members with one line, and this command did with the whole file.
+            // The cluster compares a group's stored members only with this one line, not with later
+            // lines that change them. If this command has already compared the members with the
+            // whole file, ignore the difference that the cluster reports.
             let is_settled = field == "members" && self.compared_lines.contains(&line);
             let field = (!is_settled).then_some(field.as_str());
             if let Some(field) = field {
@@ -191,7 +195,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Converts the number of a line of the part, from 1.
+    /// Converts a line number within the part, counted from 1, to the line number in the file.
     fn number_in_file(&self, number: u64) -> u64 {
         self.numbers.get(number.saturating_sub(1) as usize).copied().unwrap_or(self.progress.lines)
     }

@@ -30,11 +30,14 @@ use crate::cluster::args::{
 use crate::cluster::{status, wait};
 use crate::node_clients::{self, NodeClients};
 
-/// How long `synod node ls` waits for the other nodes' views of an unreachable one.
+/// How long `synod node ls` waits for the other nodes to say whether they can reach a node that was
+/// listed as unreachable.
 const SECOND_VIEW_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
-/// Runs `synod node ls`. Lists the nodes in the cluster config or, with `--operations` or without
-/// an operator token, the nodes as the operations ports report them.
+/// Runs `synod node ls`, which normally lists the nodes in the cluster config.
+///
+/// With `--operations`, or without an operator token, it lists the nodes as the operations ports
+/// report them.
 pub(crate) async fn list_nodes(args: OperationsArgs) -> CommandResult {
     let OperationsArgs { admin, operations } = &args;
     if !operations.is_empty() || !has_operator_token(admin) {
@@ -42,7 +45,8 @@ pub(crate) async fn list_nodes(args: OperationsArgs) -> CommandResult {
     }
     let cluster = admin_client(admin)?;
     let (mut list, mut reports) = tokio::try_join!(cluster.list_nodes(), cluster.node_reports())?;
-    // That is the view of one node. Another may still reach those that it does not.
+    // The list shows only which nodes the responding node can reach. A node that it reports as down
+    // may still be reachable from others, so ask the other nodes too.
     if list.nodes.iter().any(|node| !node.alive) {
         let others = list.nodes.iter().filter_map(|node| node.client.parse().ok());
         let views = others.map(async |address| {
@@ -81,7 +85,8 @@ struct NodeList<'a> {
     nodes: Vec<ListedNode<'a>>,
 }
 
-/// The optional fields are null if the node does not respond.
+/// One node in the output of `synod node ls`. The optional fields are null if the node does not
+/// respond.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ListedNode<'a> {
@@ -121,8 +126,11 @@ fn print_nodes(list: &NodeList<'_>) {
     }
 }
 
-/// The replicated state of a node stays `ready` while its `/readyz` fails, and for `repair_after` after it
-/// has died. Operators are shown what it is now.
+/// Replaces the state that the cluster config records for a node with its actual state, for display
+/// to operators.
+///
+/// The recorded state can be misleading. It stays `ready` while the node's `/readyz` check fails,
+/// and also after the node has died, until the time `repair_after` has passed.
 fn correct_state(node: &mut ClusterNode, not_ready_reasons: &[String]) {
     node.state = match node.state {
         ClusterNodeState::Ready if !node.alive => ClusterNodeState::Unreachable,
@@ -227,8 +235,8 @@ pub(crate) async fn decommission_node(args: DecommissionArgs) -> CommandResult {
     wait::until_removed(&change.admin, change.node, wait).await
 }
 
-/// Sets a node's state. With `from`, only that state is reverted, so that a change which another
-/// operator has started since is not undone.
+/// Sets a node's state. If `from` is given, the change applies only to a node in that state, so
+/// that it does not undo a change that another operator has started since.
 async fn set_node_state(
     args: &NodeChangeArgs,
     state: TargetNodeState,

@@ -75,11 +75,13 @@ async fn list_secrets(admin: &AdminArgs) -> CommandResult {
     })
 }
 
-/// Removes an operator, and names the API keys and operators that they leave behind.
+/// Removes an operator. The API keys that they created and the operators that they invited are not
+/// removed, so this lists them.
 async fn remove(admin: &AdminArgs, name: &str, dry_run: bool) -> CommandResult {
     let cluster = admin_client(admin)?;
     cluster.remove_operator(name, dry_run).await?;
-    // The removal does not depend on these reads, which fail for an operator who removed themselves.
+    // Ignore errors: the removal has already succeeded, and these reads fail for an operator who
+    // has removed themselves.
     let keys: Option<Vec<_>> = cluster.api_keys().await.ok().map(|list| {
         let own = list.keys.into_iter().filter(|key| key.created_by.as_deref() == Some(name));
         own.map(|key| key.name).collect()
@@ -153,8 +155,8 @@ async fn claim(admin: &AdminArgs, secret: &str, name: &str) -> CommandResult {
         let message = "name the new context with --ctx NAME, for example after the cluster";
         return Err(Failure::usage(message));
     }
-    // Store the token before sending it, so that a lost response cannot leave an operator without a
-    // token.
+    // Save the token locally before sending it. Otherwise, if the response were lost, the cluster
+    // could have registered an operator whose token nobody has.
     let file = token_file(admin)?;
     let token = match read_token(&file) {
         Ok(token) => token,

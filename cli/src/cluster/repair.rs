@@ -1,4 +1,5 @@
-//! `synod shard repair`: shows what a repair of the lost shards would give up, and carries it out.
+//! `synod shard repair`: shows what would be lost by repairing the shards that have lost their
+//! quorum, and carries out the repair.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::admin::{admin_client, print_response};
 use crate::cluster::args::RepairShardsArgs;
 use crate::cluster::wait::poll_until_done;
 
-/// How long the command follows a repair, which continues without it.
+/// How long the command waits for a repair. The repair continues after the timeout.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Runs `synod shard repair`.

@@ -19,13 +19,15 @@ pub(crate) async fn run(args: SettingsCommand) -> CommandResult {
             }
         }
         SettingsCommand::Set { admin, changes, dry_run } => {
-            // The node validates the names and values, because it may know other settings.
+            // Leave the validation of names and values to the node, because it may know settings
+            // that this version of the CLI does not.
             let mut request = ChangeSettingsRequest { dry_run, ..Default::default() };
             for change in &changes {
                 let invalid =
                     || Failure::usage(format!("invalid setting `{change}`: expected NAME=VALUE"));
                 let (name, value) = change.split_once('=').ok_or_else(invalid)?;
-                // The name of a zone may look like a number.
+                // Parse the value as JSON, and fall back to a string. `leader_zone` is always a
+                // string, because the name of a zone may look like a number.
                 let parsed = proto::json::from_str(value).ok().filter(|_| name != "leader_zone");
                 let value = parsed.unwrap_or_else(|| value.into());
                 request.by_name.insert(name.to_owned(), proto::json::AnyValue(value));

@@ -108,8 +108,9 @@ pub(crate) async fn split_shard(args: SplitShardArgs) -> CommandResult {
     let cluster = admin_client(&admin)?;
     let mut upper_half = None;
     if slots.is_none() && !dry_run {
-        // Resolve "the upper half" to explicit slots with a dry run. Splitting off explicit slots
-        // is idempotent, whereas a retry without them would halve the shard again.
+        // Use a dry run to find out which slots make up the upper half of the shard, and then
+        // request exactly those. Splitting off explicit slots is idempotent, whereas retrying a
+        // request without slots would halve the shard again.
         let preview = SplitShardRequest { dry_run: true, ..Default::default() };
         let [_, new_shard] = cluster.split_shard(shard, &preview).await?.after;
         upper_half = Some(inclusive_slots(&new_shard));

@@ -27,20 +27,23 @@ use crate::server::doctor::{CLOCK_SKEW_FIX, CLOCK_SKEW_MAX_MS};
 /// The columns of `node ls` that describe a node's process.
 pub(super) const PROCESS_HEADERS: [&str; 3] = ["version", "uptime", "disk free"];
 
-/// Timeout for querying the nodes that the first replies reveal. Together with `STATUS_TIMEOUT` it
-/// stays below one second.
+/// Timeout for querying the additional nodes that are discovered from the first replies. Together
+/// with `STATUS_TIMEOUT` it stays below one second.
 const FOLLOW_UP_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// How long a group may be without a leader during a leadership transfer or an election.
 const ELECTION_GRACE: Duration = Duration::from_millis(200);
-/// A repeated query is abandoned this long after the first one started.
+/// Total time for a query and its one retry. The retry is abandoned this long after the first query
+/// started.
 const TOTAL_QUERY_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// A node needs three round trips to connect to a peer, and gives up after one second. At this
-/// round-trip time or above, reconnecting may fail.
+/// The round-trip time between nodes at or above which reconnecting may fail. A node needs three
+/// round trips to connect to a peer, and gives up after one second.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(250);
-/// A read on a follower takes a round trip to the leader and one from there to a quorum, and is
-/// refused after one second. At this round-trip time or above, such reads fail.
+/// The round-trip time between nodes at or above which reads on a follower fail.
+///
+/// Such a read takes one round trip to the leader and one from the leader to a quorum, and is
+/// refused after one second.
 const FAILING_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// The group that holds the cluster config.
 const META_GROUP: u32 = 0;
@@ -106,8 +109,8 @@ async fn query(args: &OperationsArgs) -> Result<ClusterStatus, Failure> {
     retry_if_electing(async || query_once(args).await).await
 }
 
-/// Repeats the query once if it may have caught an election, so that a leadership transfer does not
-/// trigger an alert.
+/// Queries the status, and repeats the query once if a group has no leader, because an election may
+/// be in progress. This keeps a routine leadership transfer from triggering an alert.
 async fn retry_if_electing(
     fetch: impl AsyncFn() -> Result<ClusterStatus, Failure>,
 ) -> Result<ClusterStatus, Failure> {
@@ -123,20 +126,25 @@ async fn retry_if_electing(
     timeout_at(deadline, retry).await.unwrap_or(Ok(first))
 }
 
-/// Returns whether a node reaches a quorum of the metadata group. After the loss of a large zone, that
-/// may be less than half of the nodes.
+/// Returns whether a node can reach a quorum of the metadata group.
+///
+/// This is not the same as reaching most nodes: after the loss of a large zone, fewer than half of
+/// all nodes may be left and still form that quorum.
 fn reaches_quorum(node: &NodeStatus) -> bool {
     node.shards.iter().all(|shard| shard.group != META_GROUP || shard.quorum)
 }
 
-/// Returns whether a node runs `group`, other than as a replica that a move adds or removes.
+/// Returns whether a node serves `group` from its own replica. A replica that is still being added
+/// to the node, or is being removed from it, does not count.
 fn serves(node: &NodeStatus, group: u32) -> bool {
     node.shards.iter().any(|shard| shard.group == group)
         && node.remote_shards.iter().all(|shard| shard.group != group)
 }
 
-/// Queries the operations ports from the command line. Without any, it queries those of the context
-/// and then, through the cluster API, all other nodes.
+/// Queries the operations ports given on the command line.
+///
+/// If none are given, it queries the operations ports saved in the context, and then reaches all
+/// other nodes through the cluster API.
 async fn query_once(args: &OperationsArgs) -> Result<ClusterStatus, Failure> {
     Ok(match operations_ports(args)? {
         Some(ports) => {
@@ -194,8 +202,8 @@ impl ClusterStatus {
         self.nodes.extend(replies.filter(|(_, result)| result.is_ok()));
     }
 
-    /// Drops the failed addresses if every cluster member has responded, because they then belong
-    /// to no member.
+    /// Drops the addresses that did not respond, if every cluster member has responded at some
+    /// other address. In that case the silent addresses cannot belong to a member.
     fn drop_stale_addresses(&mut self) {
         if self.responding().next().is_none() || !missing_nodes(self.nodes.iter()).is_empty() {
             return;
@@ -219,8 +227,10 @@ impl ClusterStatus {
     }
 
     /// Returns, for each group, the highest reported term, the leader in that term, and the nodes
-    /// that host the group. A shard that no responding node serves is described by what they last
-    /// heard from its replicas.
+    /// that host the group.
+    ///
+    /// If no responding node serves a shard, the values are what the responding nodes last heard
+    /// from its replicas.
     pub(crate) fn shards(&self) -> BTreeMap<u32, (u64, Option<u64>, Vec<u64>)> {
         let mut shards: BTreeMap<u32, (u64, Option<u64>, Vec<u64>)> = BTreeMap::new();
         for node in self.responding() {
@@ -256,8 +266,8 @@ impl ClusterStatus {
         })
     }
 
-    /// Returns how many entries each responding replica of `group` has applied less than the one
-    /// that has applied most.
+    /// Returns, for each responding replica of `group`, how many applied entries it is behind the
+    /// most advanced replica.
     fn lag(&self, group: u32) -> BTreeMap<u64, u64> {
         let applied = self.responding().filter_map(|node| {
             Some((node.node, node.shards.iter().find(|shard| shard.group == group)?.applied))
@@ -270,8 +280,9 @@ impl ClusterStatus {
     /// Counts the groups without a reachable leader.
     ///
     /// A leader is reachable if it responded or a responding node reports it alive, so one node's
-    /// reply can be enough. Replies of nodes without a quorum of the metadata group do not count:
-    /// a leader on their side cannot serve, and the other side may have elected another.
+    /// reply can be enough. Replies from nodes that do not reach a quorum of the metadata group are
+    /// ignored: a leader on their side of a partition cannot serve, and the other side may have
+    /// elected a new one.
     fn leaderless_group_count(&self) -> usize {
         let reachable = self.responding().filter(|node| reaches_quorum(node)).flat_map(|node| {
             let others = node.nodes.iter().filter(|other| other.alive);
@@ -313,7 +324,7 @@ impl ClusterStatus {
         (skew_ms > CLOCK_SKEW_MAX_MS).then_some((ahead.node, behind.node, skew_ms / 1000))
     }
 
-    /// Returns a problem if drains leave at most one node for clients.
+    /// Returns a problem if so many nodes are drained that at most one is left to serve clients.
     fn drain_problem(&self) -> Option<HealthProblem> {
         let members = || self.responding().flat_map(|node| &node.nodes);
         let reachable = members().filter(|node| node.alive).map(|node| node.id);
@@ -344,7 +355,9 @@ impl ClusterStatus {
             let mut measured: Vec<(Duration, u64)> = measured.collect();
             measured.sort_unstable();
             let (slowest, peer) = *measured.last().filter(|(time, _)| *time >= SLOW_ROUND_TRIP)?;
-            // With the node itself, half of the cluster (rounded down) makes a majority.
+            // Find the round-trip time within which the node reaches a majority. The node counts
+            // itself, so it needs only its nearest `n / 2` peers (rounded down) in a cluster of `n`
+            // nodes.
             let to_majority = measured.get((node.nodes.len() / 2).saturating_sub(1));
             let is_far = to_majority.is_some_and(|(time, _)| *time >= FAILING_ROUND_TRIP);
             let (health, effect) =
@@ -552,7 +565,8 @@ fn print_nodes(cluster: &ClusterStatus) {
     print_table(&[&headers[..], &PROCESS_HEADERS].concat(), node_rows(cluster));
     for id in missing_nodes(cluster.nodes.iter()).into_keys() {
         let reports = cluster.responding().flat_map(|node| &node.nodes).filter(|it| it.id == id);
-        // A report without a time is from a node that reaches it, and sorts first.
+        // Print that node `id` is down only if no other node can reach it. A node that can reach it
+        // reports `silent_seconds` as `None`, and `None` is the minimum of all `Option` values.
         if let Some(seconds) = reports.map(|it| it.silent_seconds).min().flatten() {
             outln!("{}", describe_down_node(id, Some(seconds)));
         }
@@ -569,7 +583,8 @@ pub(super) fn process_cells(
     row![or_dash(version), or_dash(uptime_seconds.map(format_seconds)), free]
 }
 
-/// Says when an unreachable node was last heard, and what to do.
+/// Returns a message that says when an unreachable node was last heard from, and what the operator
+/// should do.
 pub(super) fn describe_down_node(node: u64, silent_seconds: Option<u64>) -> String {
     match silent_seconds {
         Some(0) => format!("node {node} is running, but not fully connected  → synod health"),
@@ -614,8 +629,9 @@ fn node_rows(cluster: &ClusterStatus) -> Vec<Vec<String>> {
         failed.iter().any(|address| address == client) || reports(*id).any(|node| !node.alive)
     });
     rows.extend(down.iter().map(|(id, client)| (*id, row![id, "down", "-", "-", "-", client])));
-    // Peers do not report operations ports, so a failed one cannot be matched to an id. It is
-    // listed only if the nodes that are down do not account for all failures.
+    // Nodes do not report their peers' operations ports, so a port that did not respond cannot be
+    // matched to a node id. To avoid listing a node twice, such a port gets its own row only if
+    // there are more failed addresses than nodes known to be down.
     let has_unknown = failed.len() > down.len();
     failed.retain(|address| has_unknown && !down.values().any(|client| client == address));
     let unknown = failed.iter().map(|address| row!["?", "down", "-", "-", "-", address]);
@@ -898,7 +914,8 @@ mod tests {
         assert_eq!(health(Some(3), [true, true, false]), Health::Unhealthy);
         assert_eq!(health(None, [true, true, false]), Health::Unhealthy);
         assert_eq!(health(Some(2), [true, true, false]), Health::Degraded);
-        // The node led before it was partitioned, and knows of no newer leader.
+        // The queried node was the leader before it was partitioned from the others, and knows of
+        // no newer leader.
         assert_eq!(health(Some(1), [true, false, false]), Health::Unhealthy);
     }
 
@@ -987,7 +1004,7 @@ mod tests {
         let expected = "connections from nodes 1, 2 to the peer port of node 3 (n3:7401) fail, \
                         although those in the other direction work";
         assert_eq!(descriptions(&cluster), [expected]);
-        // The blocked node's own report is enough.
+        // The problem is also detected if only the blocked node (node 3) responds.
         cluster.nodes.drain(..2);
         assert!(descriptions(&cluster).contains(&expected.to_owned()));
     }

@@ -58,7 +58,7 @@ pub(crate) async fn run(args: TopArgs) -> CommandResult {
             view.render(&report, after.no_node_responded().then(|| SystemClock.now()))
         };
         if live {
-            // A narrow terminal cuts off the last columns instead of wrapping every row.
+            // In a narrow terminal, cut off the last columns instead of letting every row wrap.
             let mut page = String::new();
             DisableLineWrap.write_ansi(&mut page).map_err(Failure::internal)?;
             page.push_str(&text);
@@ -74,8 +74,8 @@ pub(crate) async fn run(args: TopArgs) -> CommandResult {
     }
 }
 
-/// The screen contents. While no node responds, the last page stays visible, because that is when
-/// an operator needs it most.
+/// The screen contents. While no node responds, the last page stays visible, because an operator
+/// needs that information most during an outage.
 #[derive(Default)]
 struct TopScreen {
     page: String,
@@ -83,7 +83,9 @@ struct TopScreen {
 }
 
 impl TopScreen {
-    /// Renders `report`. `unresponsive_at` is the current time if no node responded; the result is
+    /// Renders `report`.
+    ///
+    /// If no node responded, the caller passes the current time as `unresponsive_at`. The result is
     /// then the previous page, below a line that says when the outage began.
     fn render(&mut self, report: &ClusterReport, unresponsive_at: Option<Timestamp>) -> String {
         self.unresponsive_since = unresponsive_at.map(|now| self.unresponsive_since.unwrap_or(now));

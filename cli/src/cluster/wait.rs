@@ -19,7 +19,9 @@ use crate::node_clients::NodeClients;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Calls `poll` until it returns no progress message, and prints the message whenever it changes.
-/// An unavailable node is retried, because it may be the one that is leaving.
+///
+/// If the queried node is unavailable, polling continues, because that node may be the very one
+/// that is leaving the cluster.
 ///
 /// # Errors
 /// On timeout, or if `poll` fails for a reason other than unavailability.
@@ -157,12 +159,14 @@ pub(crate) async fn until_leader(
 struct DesiredState {
     node: u64,
     state: ClusterNodeState,
-    /// Whether a poll has returned this state yet. Nodes learn of it at different times.
+    /// Whether a poll has returned this state yet. Until one has, a different state does not mean
+    /// that the request was reverted, because the responding node may not have learned of it yet.
     was_seen: bool,
 }
 
 impl DesiredState {
-    /// Fails if another operator has reverted the request, because the wait would never end.
+    /// Fails if another operator has reverted the requested state. Without this check, the command
+    /// would keep waiting for a change that will never happen.
     fn ensure_not_reverted(&mut self, current: ClusterNodeState) -> Result<(), Failure> {
         self.was_seen |= current == self.state;
         if !self.was_seen || current != ClusterNodeState::Ready {

@@ -12,7 +12,7 @@ pub(crate) struct DevArgs {
     /// Keep the configuration, the API key and the messages in this directory
     #[arg(long, value_name = "DIR", default_value = "synod-dev")]
     pub(crate) dir: PathBuf,
-    /// In a new directory, use the five ports that start here [default: 7400]
+    /// Use the five ports that start at this one; applies when the directory is new [default: 7400]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=65500))]
     pub(crate) port_base: Option<u16>,
     /// Print the URLs and the API key as one line of JSON, once the node is ready
@@ -178,11 +178,12 @@ pub(crate) struct BackupVerifyArgs {
 /// Selects one backup, or a point in time, in a backup directory.
 #[derive(Debug, Args)]
 pub(crate) struct BackupSelector {
-    /// Use exactly this backup; by default, the newest backup plus the log archived since
+    /// Use exactly this backup; by default, the newest backup plus the log entries archived after
+    /// it
     #[arg(long, value_name = "ID")]
     pub(crate) backup: Option<String>,
-    /// Use the state at this time, such as 2026-11-23T04:00:00Z. Outside the restore windows shown
-    /// by `backup ls`, the newest backup started by that time is used
+    /// Use the state at this time, such as 2026-11-23T04:00:00Z. If the time is outside the restore
+    /// windows shown by `backup ls`, the newest backup that had started by then is used
     #[arg(long, value_name = "TIME", conflicts_with = "backup")]
     pub(crate) to: Option<String>,
     /// Read the backup key from this file; by default, `backup.key` next to the backup directory
@@ -210,7 +211,8 @@ pub(crate) struct NewNodeArgs {
     /// Configuration file of the new cluster's node, whose data directory must be empty
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Read the new node's key from this file, if `storage.node_key` exists only while it runs
+    /// Read the new node's key from this file; needed if the file in `storage.node_key` exists only
+    /// while the node runs
     #[arg(long, value_name = "FILE")]
     pub(crate) node_key: Option<PathBuf>,
     /// Name of the new cluster; must match the configuration file
@@ -235,14 +237,14 @@ pub(crate) enum RecoverCommand {
     /// Build a new cluster from the newest copy of each shard on the surviving nodes and in a
     /// backup, when no surviving node has every shard
     Merge(Box<MergeRecoveryArgs>),
-    /// Accept the loss of a node's damaged last journal batch, so that the node stops waiting for
-    /// its peers and votes again
+    /// Accept that a node's last journal batch is damaged and lost, so that the node stops waiting
+    /// for its peers and takes part in elections again
     AcceptLoss(AcceptLossArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AcceptLossArgs {
-    /// Configuration file of the waiting node, which must be stopped
+    /// Configuration file of the node that is waiting for its peers; the node must be stopped
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
     /// Read the node key from this file, if `storage.node_key` exists only while the node runs
@@ -307,8 +309,8 @@ pub(crate) struct MergeRecoveryArgs {
     pub(crate) from: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) selector: BackupSelector,
-    /// Start these shards, such as 3,7, without their users and conversations if there is no copy
-    /// of them
+    /// If no copy of these shards exists, start them empty, losing their users and conversations;
+    /// for example 3,7
     #[arg(long, value_name = "SHARDS", value_delimiter = ',')]
     pub(crate) accept_loss: Vec<u32>,
     #[command(flatten)]

@@ -1,11 +1,13 @@
-//! `synod dev`: one node on loopback, for a developer who is trying Synod in an application.
+//! `synod dev`: runs one node on loopback, for a developer who is trying Synod in an application.
 //!
-//! The command does what a new operator would do by hand. It writes a configuration file, initializes
-//! the cluster, starts the node, becomes its operator and creates an API key. It skips each step that an
-//! earlier run has completed, so a later run continues with the same users and messages.
+//! The command does what a new operator would do by hand. It writes a configuration file,
+//! initializes the cluster, starts the node, becomes its operator and creates an API key. It skips
+//! each step that an earlier run has completed, so a later run continues with the same users and
+//! messages.
 //!
-//! The node is an ordinary one. What makes it unfit for production is beside it: [`token_server`]
-//! signs anyone in under any name. That is why every address must be a loopback address.
+//! The node itself is an ordinary one. The setup is unfit for production because of the
+//! [`token_server`] that runs next to it, which signs anyone in under any name. That is why every
+//! address must be a loopback address.
 
 mod token_server;
 
@@ -28,8 +30,8 @@ use crate::cluster::operator::TOKEN_CHARACTERS;
 use crate::server::args::{DevArgs, StartArgs};
 use crate::server::start;
 
-/// The name of the cluster, of its operator, of its API key, and of the context through which other
-/// commands reach it.
+/// The name that `synod dev` gives to the cluster, its operator, its API key, and the context
+/// through which other commands reach the cluster.
 const NAME: &str = "synod-dev";
 const DEFAULT_PORT_BASE: u16 = 7400;
 /// How often the starting node is asked whether it is ready.
@@ -98,7 +100,8 @@ every_seconds = 0
 filter = "warn,openraft=error"
 "#
     );
-    // The directory holds keys, and is probably inside the application's repository.
+    // The directory holds keys, and is probably inside the application's Git repository. So make it
+    // private and, if it is empty, add a `.gitignore`.
     identity::create_private_dir(dir)
         .and_then(|()| match dir.read_dir()?.next() {
             None => std::fs::write(dir.join(".gitignore"), "*\n"),
@@ -110,8 +113,8 @@ filter = "warn,openraft=error"
         })
 }
 
-/// Checks that the node listens only on loopback, whatever its file and the environment say. Returns
-/// the address of its plain HTTP port.
+/// Checks that the node's configuration, including overrides from the environment, has only
+/// loopback addresses to listen on. Returns the address of the node's plain HTTP port.
 fn check_addresses(
     config: &Config,
     file: &Path,
@@ -123,7 +126,8 @@ fn check_addresses(
             "{file}: `synod dev` needs listen.plain, such as \"127.0.0.1:7403\""
         ))
     })?;
-    // Loading the file has already refused a `plain` that is not on loopback.
+    // `listen.plain` needs no check here, because loading the file already fails if that address is
+    // not on loopback.
     for (key, address) in
         [("client", listen.client), ("peer", listen.peer), ("operations", listen.operations)]
     {
@@ -144,7 +148,7 @@ fn check_addresses(
     Ok(plain)
 }
 
-/// The steps that need a running node.
+/// The setup steps that can run only once the node has started.
 struct Setup {
     dir: PathBuf,
     config: Config,
@@ -154,7 +158,8 @@ struct Setup {
 }
 
 impl Setup {
-    /// Waits for the node, prints how to use it, and serves tokens. Returns only if that fails.
+    /// Waits for the node to be ready, prints how to use it, and then runs the token server.
+    /// Returns only if one of these steps fails.
     async fn run(self, listener: TcpListener) -> CommandResult {
         let context = Context {
             nodes: vec![self.config.listen.client.into()],
@@ -185,8 +190,9 @@ impl Setup {
         write_secret(&file, &token)?;
         let operator = AdminClient::new(&context.client_config()?, Some(token.clone()))?;
         if operator.overview().await.is_err() {
-            // The initialization made a one-time secret for the first operator, which was discarded. A new
-            // one, signed with the node's key, also works after a run that was interrupted.
+            // Initializing the cluster created a one-time secret for the first operator, but that
+            // secret was not saved. Request a new one, and sign the request with the node's key.
+            // This also works if an earlier run was interrupted.
             let signed = identity::sign_claim(&self.config, &SystemClock, &SystemEntropy);
             let (secret, signed) = signed.map_err(|error| identity_failure(&error))?;
             operations::open_claim(&self.config.listen.operations.into(), &signed).await?;

@@ -7,8 +7,11 @@ use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{FormatFields, FormattedFields};
 
-/// Keeps the last value of a field that is recorded repeatedly, as the JSON log does. The default
-/// appends them all, so the line of a request would grow with each read or write that fails.
+/// A field formatter that keeps only the last value of a field that is recorded repeatedly, as the
+/// JSON log does.
+///
+/// The default formatter appends every value, so a request's log line would grow with each read or
+/// write that fails.
 pub(super) struct LastValues;
 
 impl<'writer> FormatFields<'writer> for LastValues {

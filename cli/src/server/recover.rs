@@ -170,7 +170,8 @@ fn group_summaries(survivors: &[SurvivorReport]) -> Vec<GroupSummary> {
 /// (the higher term, then the higher index).
 fn group_summary(group: u32, survivors: &[SurvivorReport]) -> GroupSummary {
     let position = |survivor: &SurvivorReport| {
-        // The log of a replica that was moved away stays on its node.
+        // If the shard's replica was moved away from this survivor, its old log is still on the
+        // survivor's disk. Ignore that log.
         survivor.groups.get(&group).copied().filter(|_| !survivor.missing_shards.contains(&group))
     };
     let describe = |survivor: &SurvivorReport| {
@@ -288,7 +289,8 @@ fn load_survivors(args: &MergeRecoveryArgs) -> Result<Vec<Config>, Failure> {
     Ok(configs)
 }
 
-/// Names the sources of a shard.
+/// Returns the names of the nodes or backup that a shard's data is taken from, plus `lost` if some
+/// of the data has no copy.
 fn source_names(plan: &ShardPlan) -> BTreeSet<String> {
     let names = plan.copies.iter().map(|copy| match copy.source {
         CopySource::Node(node) => format!("node {node}"),

@@ -69,7 +69,10 @@ pub(crate) fn verify(args: &BackupVerifyArgs) -> CommandResult {
     Ok(if is_valid { Exit::Ok } else { Exit::VerificationFailed })
 }
 
-/// Adds the advice for a running cluster, whose next backup would reuse a damaged chunk.
+/// Maps a verification error to a failure.
+///
+/// If the backup is damaged, the message also says what to do if the cluster is still running.
+/// Without that step, the cluster's next backup would reuse the damaged chunk.
 fn verify_failure(error: Error) -> Failure {
     let mut failure = backup_failure(error);
     if failure.exit == Exit::VerificationFailed {
@@ -131,7 +134,8 @@ pub(crate) fn restore(args: &RestoreArgs) -> CommandResult {
     Ok(Exit::Ok)
 }
 
-/// Adds what `--skip-damaged` can do about damage.
+/// Maps a restore error to a failure. If the backup is damaged, the message says whether
+/// `--skip-damaged` can help.
 fn restore_failure(error: Error, skips_damage: bool) -> Failure {
     let is_damage = error.is_damage();
     let mut failure = backup_failure(error);
@@ -182,8 +186,8 @@ fn losses_to_json(losses: &Losses) -> Value {
     })
 }
 
-/// Prints how to start the new cluster of `prepared`. `command` describes what the other bootstrap
-/// nodes must run.
+/// Prints how to start the new cluster whose first node is `prepared`. `command` describes what
+/// must be run on the other bootstrap nodes.
 pub(super) fn print_next_steps(
     prepared: &PreparedNode,
     config: &node::config::Config,
@@ -232,8 +236,10 @@ pub(super) fn backup_source(
     Ok(RestoreSource { dir: dir.to_owned(), key, backup, to_ms })
 }
 
-/// Fails if `dir` cannot be read. A node has no backup directory before its first backup, but a
-/// missing directory on the command line is a mistake.
+/// Fails if `dir` cannot be read.
+///
+/// For a node, a missing backup directory only means that there has been no backup yet. For a
+/// directory that is given on the command line, it is a mistake.
 pub(crate) fn require_directory(dir: &Path) -> Result<(), Failure> {
     let result = std::fs::read_dir(dir).map(drop);
     result.map_err(|error| {

@@ -37,7 +37,8 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node until SIGTERM, SIGINT or a fatal error.
 pub(crate) fn run(args: &StartArgs) -> CommandResult {
-    // The storage engine reads the working directory, and panics if it does not exist.
+    // Fail early if the working directory does not exist, because the storage engine reads it and
+    // would panic.
     std::env::current_dir().map_err(|error| {
         Failure::usage(format!("the working directory no longer exists, use another one: {error}"))
     })?;
@@ -45,7 +46,8 @@ pub(crate) fn run(args: &StartArgs) -> CommandResult {
     let queue = LogQueue::start(std::io::stderr())
         .map_err(|e| Failure::internal(format!("cannot start the log thread: {e}")))?;
     report_panics_to(queue.clone());
-    // From here on nothing writes to stderr directly: a full pipe would keep the process alive.
+    // From here on, nothing writes to stderr directly, because a write to a full pipe would block
+    // and keep the process from exiting.
     let exit = serve(args, config, &queue).unwrap_or_else(|failure| {
         queue.push(format!("synod: {failure}\n").into_bytes());
         failure.exit
@@ -54,7 +56,8 @@ pub(crate) fn run(args: &StartArgs) -> CommandResult {
     Ok(exit)
 }
 
-/// Replaces the default panic hook, which blocks on stderr.
+/// Installs a panic hook that writes to the log queue. The default hook writes to stderr directly,
+/// which can block.
 fn report_panics_to(queue: LogQueue) {
     std::panic::set_hook(Box::new(move |panic| {
         let thread = std::thread::current();
@@ -72,8 +75,8 @@ fn serve(args: &StartArgs, config: Config, queue: &LogQueue) -> CommandResult {
     let set_log_filter = init_logging(&config.log, queue.clone())?;
     let reload = Arc::new(ConfigReloader::new(&args.config, &config, set_log_filter));
     let threads = config.runtime.connection_thread_count();
-    // With one thread, the node and its connections share it, so a message changes threads only to
-    // reach its Raft group.
+    // If only one thread is configured, run the node and its connections together on the current
+    // thread. A message then moves to another thread only to reach its Raft group.
     let mut builder = match threads {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
@@ -198,12 +201,15 @@ async fn run_node(args: &StartArgs, config: Config, reload: Arc<ConfigReloader>)
     let reload_task = tokio::spawn(reload_on_sighup(Arc::clone(&reload)));
     let mut node = node::run_reloadable(config, Some(reload), stop.clone());
     let result = tokio::select! {
-        // Stdin comes first: once it has closed, a sibling's cleanup can make this node fail.
+        // Check stdin before the node's result. Once stdin has closed, another node of the same
+        // parent process may delete the directory that they share, which can make this node fail.
+        // That failure should not be reported.
         biased;
         stdin_result = wait_for_stdin_close(args.until_stdin_ends) => {
             stdin_result?;
             stop.cancel();
-            // The parent process is gone, so there is no reader for the node's result.
+            // The parent process is gone, so nobody would read the node's result. Wait for the node
+            // to stop, but ignore its result.
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut node).await;
             return args.cleanup_dir.as_deref().map_or(Ok(Exit::Ok), exit_and_remove);
         }
@@ -299,10 +305,12 @@ async fn wait_for_stdin_close(enabled: bool) -> Result<(), Failure> {
     }
 }
 
-/// Replaces this process with one that removes the directory of the dead parent.
+/// Removes `dir`, the directory of the parent process that has exited, by replacing this process
+/// with `rm`.
 ///
-/// Storage threads can outlive the shutdown timeout and create files again. `exec` ends them first,
-/// so nothing writes to the directory when the last of the parent's nodes removes it.
+/// Storage threads can outlive the shutdown timeout and would create files again after the removal.
+/// `exec` ends those threads before `rm` starts. So when the last of the parent's nodes removes the
+/// directory, nothing is writing to it any more.
 fn exit_and_remove(dir: &Path) -> CommandResult {
     // `exec` returns only if it fails, as in a container image without `rm`.
     let _ = std::process::Command::new("rm").args(["-rf", "--"]).arg(dir).exec();

@@ -4,8 +4,8 @@
 //! sends each line of stdin as a message and prints incoming messages.
 //!
 //! The UI and the conversation list are built on [`Messenger`], like any application, so they work
-//! offline. Line mode reads the [`Inbox`] itself, because a script must get every message, and gets
-//! it confirmed only after it was printed.
+//! offline. Line mode reads the [`Inbox`] directly, because a script must get every message, and a
+//! message must be confirmed only after it has been printed.
 
 mod actions;
 mod editor;
@@ -37,7 +37,7 @@ use crate::user::session::run_saving_tokens;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait, before exiting, for the cluster to accept the device's changed keys.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(3);
-/// Unsent messages of an earlier login that are listed in the error.
+/// Maximum number of unsent messages from an earlier login that are listed in the error.
 const UNSENT_SHOWN_MAX: usize = 20;
 
 /// What to do with a long backlog of unencrypted messages.
@@ -62,7 +62,8 @@ pub(crate) async fn chat(args: ChatArgs) -> CommandResult {
             return line_mode::run(&client, inbox, resolve_recipient(&client, name).await?).await;
         }
         let attached = Messenger::attach(client.clone(), inbox).await;
-        // Dropping it would stop the client, which has yet to publish its keys.
+        // Store the messenger outside this future, so that it is not dropped when the future ends.
+        // Dropping it would stop the client, which still has to publish its keys.
         let messenger = messenger.insert(attached.map_err(Failure::internal)?);
         if is_interactive {
             interactive::run(&client, messenger, name).await
@@ -93,7 +94,8 @@ pub(super) fn start_client(
     let owner = StoreOwner { user: session.user.clone(), device: session.device };
     let store = open_store(&file, &owner)?;
     let skip_backlog = backlog == Backlog::Skip;
-    // `synod send` may use the same session concurrently.
+    // This client is not the only sender on its device, because `synod send` may use the same
+    // session concurrently.
     let config =
         synod_client::Config { exclusive_sender: false, skip_backlog, ..profile.config.clone() };
     let started = Client::connect_with_store(config, session, Box::new(store));
@@ -114,8 +116,9 @@ fn recipient_name(to: &SendTarget) -> String {
 
 /// Opens this device's local store.
 ///
-/// A new login of the same user adopts the store, with its history and verifications. That of
-/// another user empties it, unless it has unsent or decrypted messages.
+/// If the store is from an earlier login of the same user, the new login takes it over, with its
+/// history and verifications. If it is from a different user, it is emptied, unless it has unsent
+/// or decrypted messages.
 fn open_store(file: &Path, owner: &StoreOwner) -> Result<SqliteStore, Failure> {
     let failed = |error: StoreError| store_failure(file, &error);
     // Create the file first, because SQLite would make it world-readable.
@@ -138,7 +141,7 @@ fn open_store(file: &Path, owner: &StoreOwner) -> Result<SqliteStore, Failure> {
     Ok(store)
 }
 
-/// Prints the messages that left the outbox when a new login adopted the store.
+/// Prints the messages that were dropped from the outbox when a new login took over the store.
 fn report_dropped_messages(before: &[OutboxMessage], after: &[OutboxMessage]) {
     let is_kept = |send: &&OutboxMessage| after.iter().any(|kept| kept.ticket == send.ticket);
     for send in before.iter().filter(|send| !is_kept(send)) {
@@ -165,8 +168,10 @@ fn store_failure(file: &Path, error: &StoreError) -> Failure {
     Failure::new(Exit::Rejected, format!("{}: {error}{hint}", file.display()))
 }
 
-/// Returns the failure for a store with unacknowledged messages. Only the earlier login could find
-/// out whether the cluster stored them, so the user has to decide what to resend.
+/// Returns the failure for a store that has unacknowledged messages from an earlier login.
+///
+/// The new login cannot find out whether the cluster stored those messages, so the user has to
+/// decide which ones to resend.
 fn unsent_messages_failure(file: &Path, unsent: &[OutboxMessage]) -> Failure {
     let lines = unsent.iter().take(UNSENT_SHOWN_MAX).map(|send| {
         let to = recipient_name(&send.request.to);
@@ -180,14 +185,17 @@ fn unsent_messages_failure(file: &Path, unsent: &[OutboxMessage]) -> Failure {
     Failure::new(Exit::Rejected, format!("{}: {count} {problem}. {hint}:{lines}", file.display()))
 }
 
-/// Resolves a name to a user or a group, which share one namespace. Checks the local store first,
-/// then asks the cluster, and assumes a user if the cluster does not confirm a group in time.
+/// Resolves a name to a user or a group, which share one namespace.
+///
+/// Checks the local store first, and then asks the cluster. If the cluster does not confirm in time
+/// that the name is a group, it is assumed to be a user.
 async fn resolve_recipient(client: &Client, name: &str) -> Result<Recipient, Failure> {
     let user = parse_user(name)?;
     let group = parse_group(name)?;
     let pending = client.pending_sends().await.map_err(|error| request_failure(&error))?;
-    // The user comes first, or a node could divert what is written to a verified contact by
-    // delivering a message of an invented group with the same name.
+    // Look for a user before a group. Otherwise a malicious node could deliver a message from a
+    // made-up group with the same name as a verified contact, and so divert the messages meant for
+    // that contact.
     for to in [Recipient::User(user.clone()), Recipient::Group(group.clone())] {
         let id = to.conversation(client.user());
         let newest = client.stored_history(id, None, 1).await;

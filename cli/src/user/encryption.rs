@@ -19,7 +19,7 @@ const ENABLED_NOTICE: &str =
 const NO_RECIPIENT_KEYS: &str = "no other member has a device that supports encryption: ask them to run `synod chat` once \
      or to sign in with a browser";
 const CANCELLED_NOTICE: &str = "encryption is off: new messages are sent unencrypted";
-/// Precedes what a device has written in the name of a user who has not approved it.
+/// The prefix shown before a message from a device that its user has not approved.
 const UNAPPROVED_MARK: &str = "[UNAPPROVED DEVICE] ";
 /// The placeholder for an encrypted message in commands that have no keys.
 pub(crate) const NO_KEYS_PLACEHOLDER: &str = "(encrypted: read it with `synod chat`)";
@@ -55,8 +55,10 @@ pub(crate) fn unapproved_mark(is_unapproved: bool) -> &'static str {
     if is_unapproved { UNAPPROVED_MARK } else { "" }
 }
 
-/// Returns why a message was not sent. Where the library advises to call one of its methods, this
-/// names the command instead.
+/// Returns the text that explains why a message was not sent.
+///
+/// If `detail`, which comes from the client library, advises calling a library method, the result
+/// names the equivalent chat command instead.
 pub(crate) fn refusal_text(code: &str, detail: &str) -> String {
     if code == SendError::ENCRYPTION_REFUSED {
         detail.replace("call `Client::cancel_encryption`", "type /encrypt cancel")
@@ -72,7 +74,8 @@ pub(crate) fn display_text(message: &Message, untried: &str) -> Option<String> {
     Some(text_or_placeholder(MessageEncryption::of(message)?, &message.sender, text, untried))
 }
 
-/// Returns a message's text, with a mark if it needs one, or else why it cannot be shown.
+/// Returns a message's text, with a warning prefix if it needs one. If the text cannot be shown,
+/// returns a placeholder that says why.
 pub(crate) fn text_or_placeholder(
     encryption: MessageEncryption,
     sender: &str,
@@ -165,8 +168,9 @@ mod tests {
         assert_eq!(text_of(&message("hello", Some(None))).as_deref(), Some("hello"), "opened");
         let keys = Content::Handshake(Handshake::default());
         assert_eq!(text_of(&message("", Some(Some(keys)))), None);
-        // The client replaces an unreadable payload with a one-byte reason. The last payload is
-        // untouched ciphertext, as the node delivered it.
+        // When the client cannot decrypt a payload, it replaces the payload with one byte that
+        // gives the reason. The first four payloads are such bytes. The last one is untouched
+        // ciphertext, as the node delivered it.
         let marks: [&'static [u8]; 5] = [&[1], &[2], &[3], &[4], b"a PrivateMessage"];
         let shown = marks.map(|mark| {
             text_of(&message("", Some(Some(Content::Message(Bytes::from_static(mark))))))

@@ -14,10 +14,12 @@ use crate::user::session::run_saving_tokens;
 pub(crate) async fn run(args: LogoutArgs) -> CommandResult {
     let profile = ClientProfile::from_args(&args.client)?;
     let (client, inbox) = start_client(&profile, Backlog::Skip)?;
-    // Without a reader, the client discards incoming events and confirms none.
+    // Drop the inbox, so that the client discards incoming events and does not confirm their
+    // delivery.
     drop(inbox);
     let work = async {
-        // Even with --force, this uploads what is due and renews an expired access token.
+        // Run the check even with --force, because it also uploads pending data and renews an
+        // expired access token.
         let checked = check_nothing_is_lost(&client).await;
         if !args.force {
             checked?;
@@ -31,7 +33,7 @@ pub(crate) async fn run(args: LogoutArgs) -> CommandResult {
 }
 
 async fn check_nothing_is_lost(client: &Client) -> Result<(), Failure> {
-    // If the upload fails, the messages count as not backed up.
+    // Ignore a failed upload. The check below then reports those messages as not backed up.
     let _ = client.flush_key_backup().await;
     let risk = client.sign_out_risk().await.map_err(|error| {
         let failure = backup_failure(error);

@@ -69,7 +69,7 @@ pub(crate) fn print_event(incoming: ClientEvent, json: bool) -> Result<bool, Fai
     Ok(false)
 }
 
-/// Prints a message. Returns false for a key change, which only appears in JSON output.
+/// Prints a message. Returns false if it is a key change, which is printed only in JSON output.
 pub(crate) fn print_message(message: &Message, json: bool) -> bool {
     if json {
         let conversation = ConversationId::from_bytes(&message.conversation);
@@ -204,7 +204,8 @@ pub(crate) fn attachment_labels(body: &frames::MessageBody) -> String {
             None => format!(" [file {uri}]"),
         }
     };
-    // Version 0.1 stored a decrypted message with any number of them.
+    // Limit the number of labels, because version 0.1 stored decrypted messages with any number of
+    // attachments.
     body.attachment_uris.iter().take(chat::limits::ATTACHMENTS_MAX).map(label).collect()
 }
 

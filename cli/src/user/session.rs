@@ -27,7 +27,9 @@ pub(crate) fn connect(
 }
 
 /// Runs `work`, saving the session's tokens whenever they are refreshed, and then stops the client.
-/// Other commands share these tokens, and reusing an old refresh token ends the session.
+///
+/// Other commands read the same saved tokens. If one of them used an old refresh token again, the
+/// session would end.
 pub(crate) async fn run_saving_tokens(
     client: &Client,
     profile: &ClientProfile,

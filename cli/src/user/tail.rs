@@ -28,8 +28,8 @@ async fn follow(mut inbox: Inbox, args: &TailArgs) -> CommandResult {
             && EncryptionStatus::of(message) != EncryptionStatus::Plaintext
             && let Ok(conversation) = ConversationId::from_bytes(&message.conversation)
         {
-            // Leave encrypted messages unconfirmed. Only `synod chat` has this device's keys, and
-            // it would not receive what is confirmed here.
+            // Do not confirm encrypted messages. Only `synod chat` has this device's keys, and a
+            // message that is confirmed here would never be delivered to `synod chat`.
             inbox.stop_confirming(conversation);
         }
         remaining -= u64::from(print_event(incoming, args.json)?);

@@ -1,5 +1,7 @@
-//! The terminal client's side of verification: approving devices, safety numbers, and the texts of
-//! pauses and warnings. The results are not sanitized.
+//! The terminal client's side of verification: approving devices, comparing safety numbers, and the
+//! notices that sending is paused or that warn the user.
+//!
+//! The returned texts are not yet sanitized for the terminal.
 
 use std::collections::BTreeSet;
 
@@ -17,9 +19,10 @@ const RESET_WARNING: &str = "your contacts will be warned and must verify you ag
 /// What to show about the verification of a conversation.
 #[derive(Debug, Default)]
 pub(crate) struct VerificationSummary {
-    /// It is a direct conversation with a verified contact, and has neither pause nor warning.
+    /// Whether this is a direct conversation with a verified contact, in which sending is not
+    /// paused and there is no warning.
     pub(crate) is_verified: bool,
-    /// Why nothing is sent, and the lasting warnings.
+    /// The reasons why sending is paused, and the persistent warnings.
     pub(crate) notices: Vec<String>,
 }
 
@@ -58,7 +61,8 @@ pub(crate) async fn summary(
     Ok(VerificationSummary { is_verified, notices })
 }
 
-/// Returns the notice that messages wait because of these users.
+/// Returns the notice that sending is paused because each of these users has an unapproved device
+/// or a new safety number.
 pub(crate) fn paused_notice(users: &[UserId]) -> String {
     let names: Vec<&str> = users.iter().map(UserId::as_str).collect();
     format!(

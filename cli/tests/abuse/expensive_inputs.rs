@@ -23,12 +23,13 @@ use super::*;
 
 /// No response may be larger, except those of [`UNPAGED`].
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// A streamed response, a static one, and one that the limit on a message's edits bounds.
+/// The routes that are exempt from the size limit. The export streams its response, the OpenAPI
+/// document is static, and a single message is bounded by the limit on its edits.
 const UNPAGED: [&str; 3] =
     ["GET /v1/admin/users/{user}/export", "GET /openapi.json", "GET /v1/messages/{id}"];
 /// The event feed has larger pages, because one reader must keep up with the whole cluster.
 const FEED_PAGE_BYTES_MAX: usize = 4 << 20;
-/// So many of the largest texts take twice [`RESPONSE_BYTES_MAX`] in JSON.
+/// This many texts of the largest size take twice [`RESPONSE_BYTES_MAX`] in JSON.
 const LARGE_ITEMS: usize = 6;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -83,7 +84,8 @@ impl Inputs<'_> {
         let before = self.charged(caller);
         let admitted = async {
             loop {
-                // An earlier input may have left a debt, or a backlog in the shards.
+                // Retry after a 429 or an overload. An earlier input may have exceeded the caller's
+                // rate limit, or left a backlog in the shards.
                 match self.target.rest.with_token(token).send(&request, &self.headers, body).await {
                     HttpResponse { status: 429, .. } => sleep(RETRY_PAUSE).await,
                     busy if busy.status == 503 && busy.json()["code"] == "overloaded" => {
@@ -121,7 +123,8 @@ impl Inputs<'_> {
         }
     }
 
-    /// Calls a route that this cluster must refuse, for lack of what the route acts on.
+    /// Calls a route that this cluster must refuse, because the thing that the route acts on does
+    /// not exist here.
     async fn send_refused(&mut self, caller: Caller, route: &str, body: Value) {
         let response = self.try_send(caller, route, &padded(caller, &body)).await;
         assert!((400..500).contains(&response.status), "{route}: {}", response.json());
@@ -254,7 +257,8 @@ async fn group_routes(inputs: &mut Inputs<'_>) {
     let invitation = inputs.send(User, "POST /v1/groups/{group}/invitations", json!({})).await;
     inputs.set("invitation", invitation["token"].clone());
     inputs.send(User, "POST /v1/invitations", json!({ "token": invitation["token"] })).await;
-    // The refusal is the expensive case: it needs all of the user's groups.
+    // For a presence request, a refusal is the most expensive case, because the node must check all
+    // of the user's groups before it refuses.
     inputs.send_refused(User, "GET /v1/presence/{user}", json!({})).await;
     let routes = [
         "GET /v1/groups/{group}",
@@ -341,7 +345,8 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
     assert_eq!(listed, LARGE_ITEMS + 1, "short pages neither skip nor repeat");
 }
 
-/// A file is streamed and charged by the chunk, so one of several chunks stands for any size.
+/// Files are streamed and charged per chunk, so a file of several chunks is representative of any
+/// size.
 async fn file_routes(inputs: &mut Inputs<'_>) {
     let file = vec![b'x'; 768 << 10];
     let message = inputs.parameters["id"].clone();
@@ -350,7 +355,7 @@ async fn file_routes(inputs: &mut Inputs<'_>) {
         inputs.set("id", asset["assetId"].clone());
         let link = inputs.send_bytes(User, "POST /v1/assets/{id}/link", b"").await.json();
         inputs.set("link", text(&link["url"]).rsplit('/').next());
-        // The link itself names the user who pays.
+        // Send no token: the link itself identifies the user who is charged.
         let token = std::mem::take(&mut inputs.token);
         inputs.send_bytes(User, "GET /v1/asset-links/{link}", b"").await;
         inputs.token = token;
@@ -372,8 +377,10 @@ async fn file_routes(inputs: &mut Inputs<'_>) {
     inputs.set("id", message);
 }
 
-/// Returns the input that follows `previous`. A new kind of frame does not compile without one. The
-/// JSON frames decode to the same requests.
+/// Returns the frame to send after `previous`.
+///
+/// The `match` is exhaustive, so a new kind of frame does not compile until it has an input here.
+/// JSON frames are not tested separately, because they decode to the same requests.
 fn next_frame(
     inputs: &Inputs<'_>,
     previous: &client_frame::Frame,
@@ -430,7 +437,8 @@ fn next_frame(
     })
 }
 
-/// WebTransport runs the code of QUIC once its session is open.
+/// WebTransport is not tested separately, because it runs the same code as QUIC once its session is
+/// open.
 async fn client_frames(inputs: &Inputs<'_>) {
     for kind in [TransportKind::Quic, TransportKind::WebSocket] {
         let mut connection = inputs.target.connect(kind, &inputs.token).await;
@@ -517,7 +525,6 @@ async fn backend_routes(inputs: &mut Inputs<'_>) {
     inputs.send(User, "DELETE /v1/users/me?messages=erase", json!({ "password": password })).await;
 }
 
-/// What these routes start in the cluster is the operator's decision, so a dry run is enough.
 async fn imported_group_routes(inputs: &mut Inputs<'_>) {
     let members = inputs.members.clone();
     let owner = inputs.members[0].clone();
@@ -559,6 +566,8 @@ async fn imported_group_routes(inputs: &mut Inputs<'_>) {
     inputs.set("group", before);
 }
 
+/// Only an operator can start work in the cluster through these routes, so the test asks for dry
+/// runs, and does not measure that work.
 async fn operator_routes(inputs: &mut Inputs<'_>) {
     for (parameter, value) in [("node", "1"), ("group", "1"), ("name", "eve"), ("letter", "none")] {
         inputs.set(parameter, value);

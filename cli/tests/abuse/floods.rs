@@ -1,4 +1,5 @@
-//! Floods from one account or address, beside a bystander who must get no error.
+//! Tests floods from one account or address, while a bystander uses the node and must get no
+//! errors.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,7 +21,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// The concurrent requests that a node allows on one HTTP/2 connection.
 const STREAMS_PER_CONNECTION: usize = 32;
 
-/// A user who does ordinary things.
+/// A user who does ordinary things during an attack, and must not be affected by it.
 struct Bystander<'a> {
     target: &'a Target<'a>,
     token: String,
@@ -47,7 +48,8 @@ impl<'a> Bystander<'a> {
         }
     }
 
-    /// Chats during `attack`, and once more while its result is still held.
+    /// Chats while `attack` runs, and once more after it has finished but before its result is
+    /// dropped.
     async fn beside<T>(&mut self, attack: impl Future<Output = T>) -> T {
         let chatting = async {
             loop {
@@ -112,7 +114,8 @@ fn floods_of_valid_messages_and_of_forged_tokens_leave_others_served() {
 }
 
 async fn large_pages_are_cut_and_paced(bystander: &mut Bystander<'_>, mallory: &str, victim: &str) {
-    // More than a scan reads, so that the unread count must come from the counters.
+    // This is more messages than a scan for unread messages reads, so the unread count must come
+    // from the counters.
     const MESSAGES: usize = 70;
     let target = bystander.target;
     let sender = target.preparing(&target.key).as_user("mallory");
@@ -124,7 +127,8 @@ async fn large_pages_are_cut_and_paced(bystander: &mut Bystander<'_>, mallory: &
     assert_eq!(list["conversations"][0]["unread"], MESSAGES);
     let before = throttled(target, "cpu");
     let fetch = |_| target.request("GET /messages/victim?limit=100", mallory, b"");
-    // A faster machine needs more pages to use up the account's CPU time.
+    // Repeat the flood up to ten times, because on a faster machine it takes more pages to use up
+    // the account's CPU time.
     for _ in 0..10 {
         for page in bystander.beside(join_all((0..32).map(fetch))).await {
             assert!(page.body.len() < 1 << 20);
@@ -156,7 +160,8 @@ async fn typing_is_limited(target: &Target<'_>, kind: TransportKind) {
     };
     let started_at = Instant::now();
     let mut shown = 0;
-    // The receiver shows no indicators until it has loaded the conversation.
+    // Repeat until an indicator arrives. The receiver's connection gets no typing indicators until
+    // it has loaded the conversation.
     while shown == 0 {
         assert!(started_at.elapsed() < TEST_TIMEOUT, "some indicators arrive");
         attacker.exchange((0..4000).map(typing)).await;
@@ -171,7 +176,10 @@ async fn typing_is_limited(target: &Target<'_>, kind: TransportKind) {
     );
 }
 
-/// Each message has a legal size, and only the shard can tell that its order number leaves a gap.
+/// Floods the node with messages that are refused only when the shard applies them.
+///
+/// Each message has a legal size, so it passes the earlier checks. Only the shard can tell that its
+/// order number leaves a gap.
 async fn refused_commands_are_limited(target: &Target<'_>, mallory: &str) {
     let mut attacker = target.connect(TransportKind::Quic, mallory).await;
     let send = client_frame::Frame::Send(Send {
@@ -266,7 +274,8 @@ fn unfinished_bodies_without_a_credential_leave_memory_for_users() {
         for (node, path, connections, sent, status) in [
             (client, "/v1/sessions", 1, 17 << 10, 413),
             (operations, "/claim", 1, 17 << 10, 413),
-            // These time out.
+            // In the remaining cases, the node waits for the rest of the body until the request
+            // times out.
             (client, "/v1/sessions", 20, 0, 400),
             (operations, "/claim", 1, 100, 400),
             (client, "/v1/sessions", 100, 16_000, 400),

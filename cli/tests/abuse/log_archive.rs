@@ -1,4 +1,5 @@
-//! What commands without effect leave in the log archive.
+//! Tests what commands that have no effect, such as refused or repeated sends, leave in the log
+//! archive.
 
 use std::path::Path;
 

@@ -12,17 +12,19 @@ use crate::load::user;
 use crate::synod::eventually;
 
 pub(super) const PASSWORD: &str = "correct horse battery\n";
-/// The last encrypted message that both stores have, and one that is only in dan's outbox.
+/// `LAST_SECRET` is the last encrypted message that both client stores have. `UNSENT_SECRET` is
+/// only in dan's outbox.
 pub(super) const LAST_SECRET: &str = "an old secret";
 pub(super) const UNSENT_SECRET: &str = "an unsent secret";
-/// Small segments keep the archive small. Background work that takes days takes seconds.
+/// The node's configuration. Small segments keep the archive small, and background work that
+/// normally takes days is set to take seconds.
 const CONFIG: &str = "[storage]\nsegment_bytes = 1048576\n\
                       [backup]\ndir = \"backups\"\nlog_every_seconds = 1\n\
                       [assets]\nsweep_seconds = 1\nunsent_seconds = 10\n\
                       [push]\nallow_plain = true\nallow_private = true\nattempts_max = 2\n";
 /// Nothing listens here.
 const DEAD_URL: &str = "http://127.0.0.1:9/";
-/// The paths that are read as ann, and with the API key alone.
+/// The paths to read. `USER_READS` are read as ann, and `BACKEND_READS` with only the API key.
 const USER_READS: &str = "/v1/conversations/team/messages /v1/conversations/team/changes \
     /v1/conversations/bob/messages /v1/conversations/news/messages /v1/conversations/old/messages \
     /v1/conversations/team/search?q=first /v1/conversations /v1/unread /v1/groups/team \
@@ -51,7 +53,8 @@ pub(super) fn write_site() -> Site {
     writer.restart(&slow_retries);
     writer.send("bob", "a push that awaits its retry", json!({ "receiverId": "cat" }));
     writer.wait_for_metric("synod_pushes_total{kind=\"webhook\",outcome=\"failed\"}", 1);
-    // The cleanup of this device is still pending at the restart.
+    // Open and end a session just before the restart, so that the cleanup of its device is still
+    // pending then.
     writer.admin("POST", "users/member-1/sessions", json!({}));
     writer.admin("DELETE", "users/member-1/sessions", json!({}));
     writer.restart(&slow_retries);
@@ -60,7 +63,8 @@ pub(super) fn write_site() -> Site {
     writer.operator(&["backup", "now"]);
     let read = |user: Option<&str>, path: &str| {
         let mut response = writer.site.call(&format!("GET {path}"), &writer.api_key, user, b"");
-        // A search reports the time of the request, and a list's token changes with its summaries.
+        // Drop the fields that vary between runs: a search reports the time of the request, and a
+        // conversation list's token changes with its summaries.
         if let Some(fields) = response.as_object_mut() {
             fields.retain(|name, _| name != "indexedThrough" && name != "token");
         }
@@ -130,7 +134,8 @@ impl Writer {
         );
         self.act("ann", "PUT /v1/users/me/settings", json!({ "hidePresence": true }));
         self.admin("POST", "webhooks", json!({ "url": DEAD_URL }));
-        // More members than a group whose receipts are computed from its cursors.
+        // Add enough members that the group stores its receipts instead of computing them from the
+        // cursors.
         let crowd: Vec<String> = (0..20).map(|number| format!("member-{number}")).collect();
         let mut lines: Vec<Value> =
             crowd.iter().map(|id| json!({ "type": "user", "userId": id })).collect();
@@ -159,7 +164,8 @@ impl Writer {
         let id = first.trim_start_matches("/v1/messages/");
         let reply = json!({ "groupId": "team", "replyTo": id, "threadId": id, "mentions": ["ann"], "custom": { "b": [2] } });
         let reply = self.send("bob", "a reply", reply);
-        // Long enough for the conversation to report the sender's usage.
+        // Make the edit large enough that the conversation reports the sender's storage usage to
+        // the sender's shard.
         self.act(
             "bob",
             &format!("PATCH {reply}"),
@@ -212,7 +218,8 @@ impl Writer {
         self.admin("DELETE", "users/gone?messages=erase", json!({}));
     }
 
-    /// Gives cat a device that has ended, and one whose push notifications fail.
+    /// Gives the user cat one device whose session has ended, and one whose push notifications
+    /// fail.
     fn write_devices(&self) {
         let session = || text(&self.admin("POST", "users/cat/sessions", json!({}))["accessToken"]);
         let call = |token: &str, request: &str, body: Value| {
@@ -281,7 +288,8 @@ impl Writer {
         self.site.start();
     }
 
-    /// Returns a time up to which the log is archived, and that follows every write so far.
+    /// Waits until the log archive contains all writes so far. Returns a time that is after those
+    /// writes, and up to which the log is archived.
     fn wait_for_log_archive(&self) -> String {
         let archived_until = || {
             let listing =
@@ -290,7 +298,8 @@ impl Writer {
                 .as_str()
                 .map(str::to_owned)
         };
-        // The first advance may be that of a pass which began before the last write.
+        // Wait for the archive to advance several times. The first advance may come from an
+        // archiving pass that began before the last write, and so lacks that write.
         let mut until = archived_until();
         for _ in 0..3 {
             let before = until.clone();
@@ -303,7 +312,8 @@ impl Writer {
     }
 }
 
-/// Replaces the name after `/v1/conversations/` with its id. `bob` is his conversation with ann.
+/// Replaces the name after `/v1/conversations/` with the conversation's id. The name `bob` stands
+/// for the direct conversation of ann and bob; any other name is a group.
 fn resolve(path: &str) -> String {
     let Some((start, rest)) = path.split_once("/v1/conversations/") else { return path.to_owned() };
     let (name, rest) = rest.split_once('/').expect("a route below a conversation");

@@ -13,7 +13,7 @@ use crate::synod::{TestHome, eventually, stderr, stdout};
 
 const LIST: &str = "/v1/conversations";
 
-/// Loses the voters of the shard `lost`.
+/// Simulates the loss of all voters of the shard `lost`, and recovers with `recover merge`.
 pub(super) async fn lose_a_shard_and_merge(
     gateway: &RestClient,
     home: &TestHome,
@@ -23,7 +23,7 @@ pub(super) async fn lose_a_shard_and_merge(
 ) {
     let lost_voters =
         |shard: &ShardInfo| shard.voters.iter().filter(|id| lost.voters.contains(id)).count();
-    // With two surviving voters, one has every acknowledged write.
+    // If two of a shard's voters survive, at least one of them has every acknowledged write.
     let kept = shards.iter().find(|shard| lost_voters(shard) <= 1).expect("such a shard exists");
     let [dan, old, gone] = ["dan", "old", "gone"].map(|prefix| name_in(lost, prefix));
     let [eve, current, late] = ["eve", "current", "late"].map(|prefix| name_in(kept, prefix));
@@ -55,7 +55,8 @@ pub(super) async fn lose_a_shard_and_merge(
     let api = RestClient::new(free()).retrying();
     let sections = format!("plain = \"{}\"\n[storage]\nsegment_bytes = 2097152\n", api.address);
     let mut node = TestNode::with_defaults(home, NODES + 1, &sections);
-    // Naming the backup leaves out the log archive, which may have the later writes by now.
+    // Name the backup explicitly, so that the log archive is not used. By now the archive may
+    // contain the writes that were made after the backup.
     let source = ["merge", "--from", backup.dir.as_str(), "--backup", backup.id.as_str()];
     let target = ["--config", node.config_path(), "--cluster", "merged"];
     let merged = recover(home, &[&source[..], &target].concat(), "--survivor", &survivors);
@@ -72,8 +73,8 @@ pub(super) async fn lose_a_shard_and_merge(
         let user = api.with_token(session["accessToken"].as_str().expect("a token"));
         let list = user.get(LIST).await;
         assert_eq!(listed_groups(&list), [&current, &late, &old], "{name}: {list}");
-        // `current` and `late` are in a surviving shard, and `old` is in one from the backup. Only
-        // `late` was created after the backup.
+        // The groups `current` and `late` are in a shard that survived, while `old` is in the shard
+        // that was restored from the backup. Only `late` was created after the backup.
         for (group, before, after) in
             [(&current, true, true), (&late, false, true), (&old, true, false)]
         {
@@ -95,7 +96,7 @@ struct Backup {
     id: String,
 }
 
-/// Takes a backup on node 1, which is a gateway and so survives.
+/// Takes a backup on node 1. That node does not hold the shard that will be lost, so it survives.
 fn take_backup(cluster: &TestCluster<'_>) -> Backup {
     let mut output = Value::Null;
     eventually("a backup completes", || {

@@ -1,5 +1,5 @@
-//! A test cluster of real `synod` processes: the harness's cluster, with methods that panic on
-//! failure.
+//! A test cluster of real `synod` processes. It wraps the test harness's cluster, and adds methods
+//! that panic on failure.
 
 #![allow(unreachable_pub, reason = "the tests use it")]
 
@@ -25,7 +25,7 @@ pub fn post_signed(test_node: &TestNode, path: &str, body: Value) -> u16 {
     block_on(client.call(&format!("POST {path}"), body)).0
 }
 
-/// A cluster in a test's home.
+/// A cluster whose nodes run in one test's home directory.
 pub struct TestCluster<'a> {
     home: &'a TestHome,
     cluster: Cluster,
@@ -106,8 +106,8 @@ impl<'a> TestCluster<'a> {
         assert_eq!(post_signed(&self.nodes[node - 1], "/fault", json!({ "cut": others })), 200);
     }
 
-    /// Waits until every node votes in `shards` shards. Before that, losing one node may cost a
-    /// shard its quorum.
+    /// Waits until every node is a voter in `shards` shards. Until then, stopping one node could
+    /// leave a shard without a quorum.
     pub fn wait_for_voters(&self, shards: usize) {
         eventually("every node votes in all shards", || {
             let nodes = self.get(&["nodes"])["nodes"].as_array().cloned().unwrap_or_default();
@@ -170,7 +170,7 @@ impl<'a> TestCluster<'a> {
         token.expect("the operator token exists").trim().to_owned()
     }
 
-    /// Returns a cluster API client with that token.
+    /// Returns a cluster API client that authenticates with the operator's token.
     pub fn admin_client(&self) -> AdminClient {
         let token = self.operator_token();
         let ca = std::fs::read(&self.ca).expect("the CA certificate is readable");
@@ -213,13 +213,13 @@ impl<'a> TestCluster<'a> {
         serde_json::from_str(&stdout(&self.execute(args).1)).unwrap_or_default()
     }
 
-    /// Runs an operator command without `--json`, and returns all that it did.
+    /// Runs an operator command without `--json`, and returns its exit status, stdout and stderr.
     pub fn run_plain(&self, args: &[&str]) -> std::process::Output {
         self.home.run(&[args, &["--ctx", "synod"]].concat())
     }
 
-    /// Repeats a status command, without the context, until it prints JSON. On a busy machine all
-    /// nodes may miss its short timeout.
+    /// Runs a status command without the context, and repeats it until it prints JSON. Retries are
+    /// needed because, on a busy machine, all nodes may miss the command's short timeout.
     pub fn run_until_json(&self, args: &[&str]) -> Value {
         let mut value = Value::Null;
         eventually("a node responds in time", || {

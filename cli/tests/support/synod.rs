@@ -22,8 +22,8 @@ use harness::{Home, Polling};
 pub use harness::{TEST_TIMEOUT, eventually, signal};
 use tokio::runtime::{Builder, Runtime};
 
-/// Waits for `future` in synchronous code, which an asynchronous test may call if its runtime is
-/// multi-threaded.
+/// Blocks on `future` from synchronous code. An asynchronous test may call such code too, provided
+/// that its runtime is multi-threaded.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
         Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
@@ -121,8 +121,8 @@ impl DemoProcess {
         }
     }
 
-    /// Closes the read end of the demo's stdout, as `head` does. The demo notices at the second
-    /// line that it prints afterwards.
+    /// Closes the read end of the demo's stdout, as `head` does. The demo notices this only when it
+    /// prints its second line after this call.
     pub fn stop_reading(&mut self) {
         self.lines = mpsc::channel().1;
     }
@@ -178,8 +178,10 @@ pub fn is_running(pid: u32) -> bool {
 /// The uid and gid of an unprivileged user.
 const UNPRIVILEGED_ID: u32 = 65534;
 
-/// Changes the owner of `dir`, but not of its contents, to an unprivileged user. This only works as
-/// root; for any other user, all files have the same owner anyway.
+/// Changes the owner of `dir`, but not of its contents, to an unprivileged user.
+///
+/// This has an effect only if the tests run as root. If they run as another user, all files have
+/// the same owner anyway.
 pub fn chown_unprivileged(dir: &Path) {
     let _ = std::os::unix::fs::chown(dir, Some(UNPRIVILEGED_ID), Some(UNPRIVILEGED_ID));
 }

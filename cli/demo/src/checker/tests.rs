@@ -102,7 +102,8 @@ fn detects_message_delivered_twice() {
 #[test]
 fn detects_violation_of_sender_order() {
     let mut input = clean_round();
-    // Swap bot 0's two messages, consistently with the acknowledgements.
+    // Swap bot 0's two messages in every history. The acknowledgements are changed to match, so
+    // that the sender's order is the only thing that is wrong.
     for history in &mut input.histories {
         history.rows[0] = row(1, 0, 2);
         history.rows[2] = row(3, 0, 1);

@@ -75,7 +75,8 @@ fn extract_commands(page: &str) -> Vec<DocumentedCommand> {
 fn extract_command(line: &str) -> Option<String> {
     let wrapped = WRAPPER_PREFIXES.iter().find_map(|prefix| Some(line.split_once(prefix)?.1));
     let arguments = wrapped.or_else(|| line.strip_prefix("synod "))?;
-    // An example in another language may assign to a variable of that name.
+    // A code example in another language may assign to a variable named `synod`. That is not a
+    // command.
     if arguments.starts_with("= ") {
         return None;
     }

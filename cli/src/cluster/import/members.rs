@@ -1,8 +1,10 @@
-//! Makes the members of existing groups those of the file, so that a later export can follow a rehearsal.
+//! Updates the members of groups that already exist to match the file, so that a newer export can
+//! be imported after a trial import.
 //!
-//! The file's own `members` lines for such a group are not sent, but the difference. A removal goes with
-//! the group's first line, so the user never sees the new messages. An addition goes with the line that
-//! names the user, whose account may not exist before.
+//! For such a group, the file's own `members` lines are not sent. The difference between the file
+//! and the cluster is sent instead. A removal is sent with the group's first line, so that the
+//! removed user never sees the new messages. An addition is sent with the line that names the user,
+//! because the user's account may not exist before that line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead};
@@ -17,7 +19,7 @@ use synod_client::{AdminClient, RestError};
 
 use super::{read_line, with_retries};
 
-/// The groups whose members are fetched at once.
+/// How many groups have their members fetched concurrently.
 const CONCURRENT_GROUPS: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -41,7 +43,8 @@ struct Line {
 }
 
 impl Line {
-    /// Also refuses the `members` lines that the cluster would, because it does not get to see them all.
+    /// Parses a line. Also rejects the `members` lines that the cluster would reject, because not
+    /// all of these lines are sent to the cluster.
     fn parse(text: &[u8]) -> Result<Self, String> {
         let line = proto::json::parse(text).and_then(Self::deserialize);
         let line = line.map_err(|error| error.to_string())?;
@@ -55,14 +58,16 @@ impl Line {
     }
 }
 
-/// What a file says of one group.
+/// The information that a file contains about one group.
 #[derive(Default)]
 struct FileGroup {
-    /// By number: its first line of any type, and its `group` and `members` lines.
+    /// The lines at which member changes may be sent, as a map from line number to line type. These
+    /// are the first line that concerns the group, and all of its `group` and `members` lines.
     lines: BTreeMap<u64, LineType>,
-    /// The members at the end of the file, each with the line that adds them.
+    /// The group's members once the whole file has been applied, each with the number of the line
+    /// that adds them.
     members: BTreeMap<UserId, u64>,
-    /// The members in its first `group` line.
+    /// The members that the group's first `group` line lists, or `None` if it has no such line.
     listed: Option<BTreeSet<UserId>>,
     /// The users that a line removes.
     removed: BTreeSet<UserId>,
@@ -74,7 +79,8 @@ pub(super) struct FileMembers {
     groups: BTreeMap<GroupId, FileGroup>,
     /// Describes the first line that could not be read.
     error: Option<String>,
-    /// The first `group` line that has other members than an earlier one of the same group.
+    /// The first `group` line whose members differ from those in an earlier `group` line for the
+    /// same group.
     conflict: Option<u64>,
 }
 
@@ -129,7 +135,7 @@ impl FileMembers {
     }
 }
 
-/// What to send with one of the file's lines.
+/// The member additions and removals to send with one line of the file.
 struct Difference {
     line_type: LineType,
     group: GroupId,
@@ -166,7 +172,8 @@ impl MemberChanges {
                 changes.add_group(&id, group, stored);
             }
         }
-        // The unreadable line may be the one that lists these members.
+        // Do not remove anyone if a line could not be read, because that line may list the members
+        // who appear to be gone.
         if let Some(error) = file.error
             && changes.by_line.values().any(|it| !it.remove.is_empty())
         {
@@ -185,7 +192,7 @@ impl MemberChanges {
     }
 
     fn add_group(&mut self, id: &GroupId, group: FileGroup, stored: BTreeSet<UserId>) {
-        // Without a `group` line, the file has only changes.
+        // Without a `group` line, the file contains only changes to the members, not the full list.
         let lists_all = group.listed.is_some();
         let has_left = |user: &&UserId| {
             !group.members.contains_key(*user) && (lists_all || group.removed.contains(*user))
@@ -203,12 +210,14 @@ impl MemberChanges {
         }
     }
 
-    /// Returns the numbers of the lines whose groups exist, and so were compared.
+    /// Returns the numbers of the lines that were compared with the cluster's members, which are
+    /// the lines of groups that already exist.
     pub(super) fn compared_lines(&self) -> BTreeSet<u64> {
         self.by_line.keys().copied().collect()
     }
 
-    /// Returns what to send in place of `line`, which has this number in the file.
+    /// Returns the lines to send to the cluster in place of `line`. `number` is its line number in
+    /// the file.
     pub(super) fn lines_to_send(&mut self, number: u64, line: Vec<u8>) -> Vec<Vec<u8>> {
         let Some(Difference { line_type, group, add, remove }) = self.by_line.remove(&number)
         else {
@@ -230,7 +239,8 @@ impl MemberChanges {
             );
         }
         match line_type {
-            // The cluster checks first that the group is the one that the file means.
+            // Send the `group` line before the member changes, so that the cluster first checks
+            // that the existing group is the one that the file describes.
             LineType::Group => lines.insert(0, line),
             LineType::Members => {}
             LineType::Message | LineType::User => lines.push(line),
@@ -239,7 +249,7 @@ impl MemberChanges {
     }
 }
 
-/// Returns `None` if the group does not exist.
+/// Fetches a group's members from the cluster. Returns `None` if the group does not exist.
 async fn stored_members(
     cluster: &AdminClient,
     group: &GroupId,

@@ -8,7 +8,7 @@ use super::problems::name_all;
 use super::{ClusterStatus, Health, HealthProblem};
 use crate::certificate_expiry::{ExpiryCheck, Urgency};
 
-/// The nodes on which one kind of certificate is equally urgent and has the same remedy.
+/// The nodes whose certificates of one kind have the same urgency and need the same remedy.
 struct AffectedNodes {
     nodes: BTreeSet<u64>,
     /// The certificate that expires first.
@@ -16,12 +16,15 @@ struct AffectedNodes {
 }
 
 impl ClusterStatus {
-    /// Returns the certificates that need attention. Those that can still wait are `Healthy`.
+    /// Returns the certificates that need attention. If a renewal should be planned but is not
+    /// urgent yet, the problem has the severity `Healthy`, so it does not lower the cluster's
+    /// health.
     pub(super) fn expiring_certificates(&self) -> Vec<HealthProblem> {
         let mut groups = BTreeMap::new();
         for node in self.responding() {
             for &certificate in &node.certificates {
-                // TLS uses each node's own clock.
+                // Check the expiry against the node's own clock, because that is the clock that its
+                // TLS code uses.
                 let check = ExpiryCheck { certificate, now_ms: node.now_ms };
                 let group = groups
                     .entry((certificate.kind, certificate.managed, check.urgency()))
@@ -44,7 +47,8 @@ impl AffectedNodes {
         let is_everywhere = self.nodes.len() >= node_count;
         let (subject, stops_clients) = match (certificate.kind, certificate.managed) {
             (CertificateKind::Ca, true) => ("the cluster's CA certificate".to_owned(), true),
-            // The operator's file may still contain a CA that signs nothing any more.
+            // The operator's CA file may still contain an old CA that no longer signs anything, so
+            // its expiry need not stop clients.
             (CertificateKind::Ca, false) => (format!("a CA certificate of {nodes}"), false),
             (CertificateKind::Public, _) => ("the public certificate".to_owned(), true),
             (kind @ (CertificateKind::Client | CertificateKind::Peer), _) => {

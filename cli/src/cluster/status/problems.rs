@@ -1,4 +1,4 @@
-//! Finds the faults of nodes that run and answer, but only half work.
+//! Detects partial failures: nodes that are running and respond, but do not work fully.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,8 @@ use super::{ClusterStatus, Health, HealthProblem};
 
 /// A backup is too old after this many scheduled intervals.
 const BACKUP_INTERVALS_MAX: u64 = 2;
-/// The interval that is assumed if none is scheduled: the default of `backup.every_seconds`.
+/// The backup interval to assume if no backups are scheduled. It is the default of
+/// `backup.every_seconds`.
 const BACKUP_INTERVAL_SECONDS: u64 = 24 * 60 * 60;
 
 pub(super) fn degraded(description: String, next_step: String) -> HealthProblem {
@@ -24,7 +25,7 @@ pub(super) fn name_all<T: ToString>(noun: &str, ids: &BTreeSet<T>) -> String {
 }
 
 impl ClusterStatus {
-    /// Returns the problems, causes before their effects.
+    /// Returns the problems, ordered so that causes come before their effects.
     pub(super) fn partial_failures(&self) -> Vec<HealthProblem> {
         let mut problems = Vec::from_iter(self.incompatible_versions());
         let certificates = self.expiring_certificates().into_iter();
@@ -65,8 +66,8 @@ impl ClusterStatus {
         problems
     }
 
-    /// Returns what does not affect the service now, and so not the exit code. Each has a description
-    /// and a next step.
+    /// Returns warnings, each as a description and a next step. A warning does not affect the
+    /// service now, so it does not change the exit code.
     pub(super) fn warnings(&self) -> Vec<(String, String)> {
         let next_step = "to survive the loss of a zone, run nodes in three zones";
         let zones = self.zone_majorities(false).into_iter().map(|it| (it, next_step.to_owned()));
@@ -77,7 +78,11 @@ impl ClusterStatus {
         zones.chain(certificates).chain(self.backup_warning()).collect()
     }
 
-    /// Describes the zones that the cluster cannot lose, and for which that is `avoidable` or not.
+    /// Describes the zones that hold a majority of some group's voters. Such a group stops if that
+    /// zone fails.
+    ///
+    /// If `avoidable` is true, only the cases that the nodes report as avoidable are described.
+    /// Otherwise, only the unavoidable ones are.
     fn zone_majorities(&self, avoidable: bool) -> Vec<String> {
         let mut zones = BTreeMap::<&str, BTreeSet<u32>>::new();
         let all = self.responding().flat_map(|node| &node.zone_majorities);
@@ -111,7 +116,8 @@ impl ClusterStatus {
         failures.into_iter().map(describe).collect()
     }
 
-    /// Returns whether DNS explains why `from` does not reach `to`.
+    /// Returns whether node `from` cannot reach node `to` because it fails to resolve that node's
+    /// name.
     fn cannot_resolve(&self, from: u64, to: u64) -> bool {
         self.peer_reports()
             .any(|(node, peer)| (node.node, peer.id) == (from, to) && peer.dns_failure.is_some())
@@ -127,7 +133,7 @@ impl ClusterStatus {
         report.map_or("", |(_, peer)| &peer.peer)
     }
 
-    /// Finds the nodes that connect to others, but to which those cannot connect.
+    /// Finds the nodes that can connect to other nodes, but to which those nodes cannot connect.
     fn blocked_ports(&self) -> Vec<HealthProblem> {
         let mut sources: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
         for (node, peer) in self.peer_reports() {
@@ -155,9 +161,13 @@ impl ClusterStatus {
         sources.into_iter().map(describe).collect()
     }
 
-    /// Finds the nodes that respond to the CLI but that other responding nodes do not hear at all.
-    /// The reports of a fully isolated node do not count against nodes that still reach a peer.
-    /// Silence between 0.1 and a later version is left to [`Self::incompatible_versions`].
+    /// Finds the nodes that respond to the CLI, but from which other responding nodes receive
+    /// nothing.
+    ///
+    /// A fully isolated node reports all others as unreachable. Its reports are ignored for nodes
+    /// that still reach a peer, so that they are not blamed for its isolation. A lack of traffic
+    /// between version 0.1 and a later version is reported by [`Self::incompatible_versions`]
+    /// instead.
     fn partitions(&self) -> impl Iterator<Item = HealthProblem> {
         let reaches_any =
             |node: &NodeStatus| node.nodes.iter().any(|other| other.id != node.node && other.alive);

@@ -1,5 +1,5 @@
-//! Explains a cluster in which some nodes were upgraded from version 0.1 while others still run it.
-//! It would otherwise look like a network partition.
+//! Detects and reports a cluster in which some nodes were upgraded from version 0.1 while others
+//! still run it. Without this check, such a cluster would appear to have a network partition.
 
 use api_types::cluster::NodeStatus;
 use transport::peer::UPGRADE_FROM_0_1;
@@ -12,7 +12,8 @@ pub(super) fn runs_0_1(node: &NodeStatus) -> bool {
 }
 
 impl ClusterStatus {
-    /// Finds nodes of version 0.1 beside later ones. The two exchange no data (decision 0092).
+    /// Detects nodes of version 0.1 in a cluster that also has nodes of a later version. These
+    /// versions exchange no data (decision 0092).
     pub(super) fn incompatible_versions(&self) -> Option<HealthProblem> {
         let (old, new): (Vec<_>, Vec<_>) = self.responding().partition(|node| runs_0_1(node));
         if old.is_empty() || new.is_empty() {

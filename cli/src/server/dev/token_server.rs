@@ -1,8 +1,8 @@
-//! Stands in for an application's sign-in during `synod dev`.
+//! A token server that replaces an application's sign-in during `synod dev`.
 //!
-//! `GET /token?user=alice&name=Alice` creates that user if necessary, and returns a new session of
-//! theirs. A real backend makes the same two calls with its API key, after it has checked who is asking.
-//! This one only refuses requests that name another web site.
+//! `GET /token?user=alice&name=Alice` creates that user if necessary, and returns a new session for
+//! them. A real backend makes the same two calls with its API key, after it has checked who is
+//! asking. This server's only check is to refuse requests that come from another web site.
 
 use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
@@ -23,11 +23,12 @@ use synod_client::AdminClient;
 #[derive(Deserialize)]
 struct TokenQuery {
     user: String,
-    /// The display name. Without it, the user keeps theirs.
+    /// The display name. If it is absent, the user's current name is kept.
     name: Option<String>,
 }
 
-/// Answers requests until the listener fails. `backend` has the API key.
+/// Answers requests until the listener fails. `backend` is a client that authenticates with the API
+/// key.
 pub(super) async fn serve(listener: TcpListener, backend: AdminClient) -> std::io::Result<()> {
     listener.set_nonblocking(true)?;
     let routes = Router::new().route("/token", get(respond).post(respond));
@@ -67,10 +68,15 @@ async fn sign_in(backend: &AdminClient, query: TokenQuery) -> Result<Response, F
     Ok(Json(backend.mint_session(&user, None).await?).into_response())
 }
 
-/// Any site that the developer visits can send requests to loopback. `Origin` names that site, and so
-/// does `Host` if the site's own name was made to resolve to loopback (DNS rebinding). A page that is
-/// opened from a file has the origin `null`. So has a sandboxed frame on any site, which no header tells
-/// apart; `docs/guides/add-chat.md` warns of that.
+/// Returns whether the headers show that a request comes from this machine and not from another web
+/// site.
+///
+/// Any site that the developer visits can make the browser send requests to loopback. The `Origin`
+/// header of such a request names that site. If the site has made its own name resolve to loopback
+/// (DNS rebinding), the `Host` header names it too.
+///
+/// A page that is opened from a file has the origin `null`. A sandboxed frame on any site has that
+/// origin too, and no header distinguishes the two; `docs/guides/add-chat.md` warns about this.
 fn is_from_this_machine(headers: &HeaderMap) -> bool {
     let is_local = |value: &header::HeaderValue| {
         let uri = Uri::try_from(value.as_bytes()).unwrap_or_default();

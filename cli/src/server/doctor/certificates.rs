@@ -13,7 +13,8 @@ pub(super) fn check_all(config: &Config, running: Option<&NodeStatus>) -> Vec<Ch
     let node = running.map(|status| status.node);
     let files = CertificateFile::all(config);
     let mut checks: Vec<_> = files.iter().map(|file| check_file(file, node, now_ms)).collect();
-    // The public certificate is in the metadata group, not in a file.
+    // The public certificate is stored in the metadata group, not in a file, so its expiry is taken
+    // from the running node's status.
     let mut loaded = running.iter().flat_map(|status| &status.certificates);
     if let Some(&certificate) = loaded.find(|it| it.kind == CertificateKind::Public) {
         checks.push(rate("the public certificate", ExpiryCheck { certificate, now_ms }, node));

@@ -20,13 +20,16 @@ const FSYNC_SAMPLES: usize = 100;
 const FSYNC_MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes written before each fsync, about the size of a small journal batch.
 const FSYNC_WRITE_BYTES: usize = 4096;
-/// A higher p99 is a warning: every message waits for fsync, so users notice it.
+/// The check warns if the p99 fsync latency is higher than this. Every message waits for an fsync,
+/// so users would notice the delay.
 const FSYNC_P99_WARNING: Duration = Duration::from_millis(20);
-/// A higher p99 is a failure: the node cannot keep its leaderships.
+/// The check fails if the p99 fsync latency is higher than this, because the node could not remain
+/// the leader of its Raft groups.
 const FSYNC_P99_MAX: Duration = Duration::from_millis(100);
-/// Warn when less than the disk's size divided by this is free.
+/// The check warns when the free space is less than the disk's size divided by this number.
 const FREE_SPACE_WARNING_DIVISOR: u64 = 10;
-/// A lower open file limit is a warning: each connection takes a descriptor.
+/// The check warns if the open file limit is lower than this, because each connection needs a file
+/// descriptor.
 const OPEN_FILES_RECOMMENDED: u64 = 65_536;
 /// Descriptors that a node needs without any client, for its journal, tables and peers.
 const OPEN_FILES_MIN: u64 = 1024;
@@ -48,7 +51,8 @@ pub(super) async fn check_open_files(listen: Option<&ListenConfig>) -> CheckResu
     }
 }
 
-/// Parses the hard open file limit from `/proc/self/limits`. A node raises its soft limit to it.
+/// Parses the hard open file limit from `/proc/self/limits`. The hard limit is the one that
+/// matters, because a node raises its soft limit to that value.
 fn parse_hard_limit(limits: &str) -> Option<&str> {
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     line.split_whitespace().nth(1)

@@ -15,7 +15,8 @@ use tokio::time::Instant;
 use super::{CheckResult, CheckStatus};
 
 const NAME: &str = "dns";
-/// A node counts a lookup that takes longer as failed, because it has one second to connect.
+/// A DNS lookup that takes longer than this is too slow. A node treats it as failed, because the
+/// node has only one second in total to connect.
 const SLOW_LOOKUP: Duration = Duration::from_millis(800);
 const LOOKUP_FIX: &str = "check the name's record, and the name servers in /etc/resolv.conf";
 
@@ -27,14 +28,16 @@ struct HostName {
     expected: Expected,
 }
 
-/// Where a name should lead.
+/// The address that a host name is expected to resolve to.
 #[derive(Clone, Copy)]
 enum Expected {
-    /// Anywhere: it may belong to a load balancer.
+    /// Any address, because the name may belong to a load balancer.
     Anywhere,
-    /// To this node's peer port, which listens on this IP address. It may be a wildcard.
+    /// An address of this node's peer port. The field is the IP address that the port listens on,
+    /// which may be a wildcard.
     PeerPort(IpAddr),
-    /// To another node, which this node last reached at this address, if ever.
+    /// An address of another node. The field is the address at which this node last reached the
+    /// other node, if it ever has.
     OtherNode(Option<SocketAddr>),
 }
 
@@ -69,7 +72,7 @@ fn configured_names(config: &Config) -> Vec<HostName> {
     for (origin, hosts) in
         [("advertise.names", &advertise.names), ("acme.names", &config.acme.names)]
     {
-        // These have no port, and a lookup accepts any.
+        // These host names have no port. Any port will do for a lookup, so use 0.
         hosts.iter().for_each(|host| add(origin, &format!("{host}:0"), Expected::Anywhere));
     }
     config.peers.iter().for_each(|address| add("peers", address, Expected::Anywhere));
@@ -77,7 +80,8 @@ fn configured_names(config: &Config) -> Vec<HostName> {
 }
 
 fn peer_names(mut peers: BTreeMap<u64, SavedPeer>, running: Option<&NodeStatus>) -> Vec<HostName> {
-    // The user may not be allowed to read the saved list, and version 0.2 writes none.
+    // Also use the peers that the running node reports. The saved list of peers may be unavailable:
+    // the user may not be allowed to read it, and version 0.2 does not write one.
     if let Some(status) = running {
         for peer in status.nodes.iter().filter(|peer| peer.id != status.node) {
             let address = peer.peer.clone();
@@ -96,7 +100,7 @@ impl HostName {
         if address.parse::<SocketAddr>().is_ok() {
             return None;
         }
-        // The syntax of the name is left to the resolver, as it is in a node.
+        // Do not validate the syntax of the host name here. A node leaves that to the resolver too.
         let (host, port) = address.rsplit_once(':')?;
         let address = Address::Name(host.to_owned(), port.parse().ok()?);
         Some(HostName { origin, address, expected })
@@ -143,7 +147,8 @@ impl HostName {
         };
         let finding = format!("{subject} does not resolve: {reason}");
         match self.expected {
-            // Clients may use other name servers than this machine does.
+            // This is only a warning, because clients may use different name servers from this
+            // machine.
             Expected::Anywhere => CheckResult::warning(NAME, finding, LOOKUP_FIX),
             Expected::OtherNode(Some(reached)) => {
                 let finding = format!("{finding}; this node dials {reached} meanwhile");
@@ -158,7 +163,9 @@ impl HostName {
 
 /// Returns whether a socket that listens on `listen` gets the connections to `ip`.
 fn accepts(listen: IpAddr, ip: IpAddr) -> bool {
-    // Only an address of this machine can be bound. `[::]` also accepts IPv4, but not vice versa.
+    // A wildcard listener accepts connections to any address of this machine. To test whether `ip`
+    // is one, try to bind it. A listener on `[::]` also accepts IPv4, but one on `0.0.0.0` does not
+    // accept IPv6.
     let is_local = || UdpSocket::bind((ip, 0)).is_ok();
     ip == listen || listen.is_unspecified() && (listen.is_ipv6() || ip.is_ipv4()) && is_local()
 }

@@ -13,7 +13,8 @@ use super::{CLOCK_SKEW_FIX, CLOCK_SKEW_MAX_MS, CheckResult};
 /// Size of the test datagram: that of a QUIC Initial packet.
 const DATAGRAM_BYTES: usize = 1200;
 const DATAGRAM_TIMEOUT: Duration = Duration::from_secs(1);
-/// A larger skew is a warning: the proposing node timestamps each message, so users notice it.
+/// The check warns if the clock skew is larger than this. Each message gets its timestamp from the
+/// node that proposes it, so users would notice the skew.
 const CLOCK_SKEW_WARNING_MS: u64 = 500;
 
 /// Checks that UDP works on loopback. A firewall that drops datagrams would block QUIC.

@@ -1,5 +1,7 @@
 //! The commands of `synod chat` that the full-screen UI and line mode share: edits, reactions,
-//! search, verification and the key backup. Each returns the lines to show, not sanitized.
+//! search, verification and the key backup.
+//!
+//! Each command returns the lines to show. These lines are not yet sanitized for the terminal.
 
 use chat::{CanonicalId, Seq, UserId};
 use common::exit::{Exit, Failure, call_failure, request_failure};

@@ -31,8 +31,9 @@ impl LineEditor {
             }
             Key::Backspace => {
                 let mut last = pop_grapheme(&mut self.before);
-                // A letter loses its marks one by one, as they were typed (UAX #29, section 3).
-                // U+FE0F turns a letter such as ℹ into an emoji, which is erased whole.
+                // Erase a letter's combining marks one at a time, as they were typed (UAX #29,
+                // section 3), but erase an emoji as a whole. A letter followed by U+FE0F, such as
+                // ℹ, counts as an emoji.
                 if last.starts_with(char::is_alphabetic) && !last.ends_with('\u{fe0f}') {
                     last.pop();
                     self.before.push_str(&last);

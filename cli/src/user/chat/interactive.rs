@@ -32,15 +32,19 @@ use crate::user::encryption;
 use crate::user::session::check_running;
 use crate::user::verification::{self, VerificationSummary};
 
-/// The messages of a timeline. A page of older ones ends in its middle, and half of them are still
-/// more than any screen has rows.
+/// How many messages a timeline holds.
+///
+/// When the user scrolls back, the displayed page ends in the middle of the timeline, so only half
+/// of these messages can fill the screen. That half is still more than the number of rows of any
+/// screen.
 const PAGE_SIZE: u32 = 200;
-/// Conversations that are loaded at once: about a screen, so that the first one comes quickly.
+/// How many conversations are loaded per request. This is about one screenful, so that the first
+/// screen appears quickly.
 const LIST_PAGE_SIZE: u32 = 40;
 /// Concurrent commands that run in the background.
 const REQUESTS_MAX: usize = 16;
-/// Users whose presence is watched: half of what a node allows, because the list of the previous
-/// conversation is released a moment later.
+/// Maximum number of users whose presence is watched. This is half of what a node allows, because
+/// the previous conversation's users are still watched for a moment after switching.
 const WATCHED_MAX: usize = 250;
 /// Shown while a command runs in the background.
 const WORKING_NOTICE: &str = "working…";
@@ -70,7 +74,8 @@ enum Response {
     Group(Box<GroupDetails>),
     /// The output of a command.
     Notice(Vec<String>),
-    /// The result shows in a view. If the work has failed, the view says so and tries again.
+    /// There is nothing to display, because the result appears in one of the client's views. If the
+    /// work has failed, the view reports that and retries.
     Nothing,
 }
 
@@ -84,14 +89,15 @@ struct OpenConversation {
 }
 
 struct ChatApp<'a> {
-    /// For the commands that line mode has too.
+    /// Used for the commands that are shared with line mode.
     client: &'a Client,
     messenger: &'a Messenger,
     ui: UiState,
     connection: Watcher<ConnectionState>,
     unread_total: Watcher<UnreadTotal>,
     events: Events,
-    /// Pinned conversations come first however old they are, so they are a list of their own.
+    /// The pinned conversations. They are loaded as a separate list, because they are shown first
+    /// no matter how old they are.
     pinned: LiveList,
     others: LiveList,
     open: Option<OpenConversation>,
@@ -217,7 +223,8 @@ impl<'a> ChatApp<'a> {
                 }
             }
             Change::Response(Response::Group(group)) => self.set_members(*group),
-            // Appended, so that it does not replace a recovery key that is being shown.
+            // Append the output to the current notice instead of replacing it, because the notice
+            // may be showing a recovery key.
             Change::Response(Response::Notice(lines)) => {
                 self.ui.notice.retain(|line| line != WORKING_NOTICE);
                 self.ui.notice.extend(lines);
@@ -254,14 +261,16 @@ impl<'a> ChatApp<'a> {
         self.show_rows();
     }
 
-    /// Updates the list if it is on screen, and loads more of it before its end comes into view.
+    /// Updates the rows of the conversation list if it is on screen, and loads more rows before the
+    /// user scrolls to the last loaded one.
     fn show_rows(&mut self) {
         let Pane::List(ListPane { rows, first }) = &mut self.ui.pane else { return };
         *rows = list::rows(&[&self.pinned, &self.others]);
         *first = (*first).min(rows.summaries.len().saturating_sub(1));
         if rows.summaries.len() < *first + 2 * style::size().height {
             let lists = [&self.pinned, &self.others].into_iter();
-            // A list is shared only with a request for more of it.
+            // A reference count above 1 means that a request for more rows of this list is already
+            // in flight.
             for live in lists.filter(|it| it.status.has_more && Rc::strong_count(&it.list) == 1) {
                 let list = live.list.clone();
                 self.requests.push(Box::pin(async move {
@@ -308,11 +317,12 @@ impl<'a> ChatApp<'a> {
     fn watch_presence(&mut self) {
         let (Pane::Chat(chat_pane), Some(open)) = (&self.ui.pane, &mut self.open) else { return };
         let users = chat_pane.members.iter().take(WATCHED_MAX).cloned().collect();
-        // Without it, the header only lacks who is online.
+        // Ignore a failure: the only effect is that the header does not show who is online.
         open.presence = self.messenger.users().watch_presence(users).ok();
     }
 
-    /// Asks for the members of the open group. If that fails, the next connection asks again.
+    /// Requests the members of the open group. If the request fails, it is repeated when the client
+    /// next connects.
     fn request_members(&mut self) {
         let Some(OpenConversation { peer: Peer::Group { id }, .. }) = &self.open else { return };
         let (groups, id) = (self.messenger.groups(), id.clone());
@@ -328,7 +338,7 @@ impl<'a> ChatApp<'a> {
             let is_channel = group.kind == ConversationKind::Channel;
             chat_pane.members = group.members.into_iter().map(|member| member.user_id).collect();
             chat_pane.channel_size = is_channel.then_some(group.member_count as usize);
-            // Sharing a channel shows nobody's presence.
+            // Members of a channel cannot see each other's presence through the channel.
             if !is_channel {
                 self.watch_presence();
             }
@@ -353,7 +363,7 @@ impl<'a> ChatApp<'a> {
         if shows_end
             && (conversation.read_up_to < conversation.last_seq || conversation.is_marked_unread)
         {
-            // Ignore the error: the connection's state says why the client has stopped.
+            // Ignore the error. If the client has stopped, the connection state reports the reason.
             let _ =
                 self.messenger.conversations().mark_read(&open.peer, conversation.last_seq).await;
         }
@@ -367,7 +377,8 @@ impl<'a> ChatApp<'a> {
         chat_pane.entries = transcript::entries(&open.items, end, own_user, chat_pane.is_encrypted);
     }
 
-    /// Moves the timeline to the page on top of the stack.
+    /// Moves the timeline to the page on top of `page_stack`, or to the newest messages if the
+    /// stack is empty.
     fn show_page(&mut self) {
         let (Pane::Chat(chat_pane), Some(open)) = (&self.ui.pane, &self.open) else { return };
         let (end, timeline) = (chat_pane.page_stack.last().copied(), open.timeline.clone());
@@ -423,7 +434,8 @@ impl<'a> ChatApp<'a> {
     /// Moves the list by one screen.
     fn scroll_list(&mut self, is_down: bool) {
         self.ui.notice.clear();
-        // The last row says that there is more.
+        // Scroll by one row less than the screen, because the last row only says that the list
+        // continues.
         let step = view::content_rows(&self.ui, style::size()).saturating_sub(1).max(1);
         let Pane::List(ListPane { rows, first }) = &mut self.ui.pane else { return };
         if !is_down {

@@ -31,7 +31,7 @@ pub(super) fn from_event(event: Event) -> Vec<Key> {
     }
 }
 
-/// Maps a pasted character, which must not act as a command.
+/// Maps a pasted character to a key. Pasted text must not trigger a key binding.
 fn pasted_key(c: char) -> Option<Key> {
     match c {
         '\r' | '\n' => Some(Key::Char('\n')),

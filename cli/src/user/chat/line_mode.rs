@@ -22,16 +22,18 @@ use super::input::{self, LineReader};
 use crate::user::message_output::print_event;
 use crate::user::{encryption, verification};
 
-/// How long to wait without any acknowledgement, while no more input is being read.
+/// Once the command has stopped reading input, it fails if no message is acknowledged for this
+/// long.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the first command waits for the messages that were sent while this device was away.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reading pauses at this many unacknowledged messages, just below the outbox's capacity.
 const IN_FLIGHT_MAX: usize = 4000;
-/// How often the outbox is polled. Messages left by an earlier run have no future to wait on.
+/// How often the outbox is polled. Polling is needed because there is no future to await for the
+/// messages that an earlier run left in the outbox.
 const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Sends each line of stdin and prints incoming messages, until Ctrl-C at the latest.
+/// Sends each line of stdin and prints incoming messages. Ctrl-C ends it early.
 pub(super) async fn run(client: &Client, inbox: Inbox, to: Recipient) -> CommandResult {
     let result = tokio::select! {
         biased;
@@ -46,7 +48,8 @@ pub(super) async fn run(client: &Client, inbox: Inbox, to: Recipient) -> Command
     result
 }
 
-/// Prints the pauses and warnings that the full-screen UI would keep on the screen.
+/// Prints the verification notices: why sending is paused, and any warnings. The full-screen UI
+/// would keep these on the screen.
 async fn print_verification_notices(client: &Client, to: &Recipient) {
     for notice in verification::summary(client, to).await.unwrap_or_default().notices {
         eprintln!("synod: {}", sanitize(&notice));
@@ -64,8 +67,8 @@ async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> Command
     let mut fewest_pending = usize::MAX;
     let mut poll_timer = interval(OUTBOX_POLL_INTERVAL);
     poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // If the conversation is encrypted, this makes a new device join it, so that it can decrypt
-    // later messages.
+    // This call is made for its side effect. If the conversation is encrypted, it makes a new
+    // device join the conversation, so that the device can decrypt later messages.
     client.is_encrypted(&to).await.map_err(|error| request_failure(&error))?;
     loop {
         let is_reading = !stdin_ended && in_flight.len() < IN_FLIGHT_MAX;
@@ -117,8 +120,8 @@ async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> Command
             _ = poll_timer.tick(), if !is_reading => {
                 let pending = client.pending_sends().await.map_err(|error| request_failure(&error))?;
                 let pending_count = pending.len();
-                // Also wait for `in_flight`: a result that is still to be collected may be a
-                // refusal.
+                // Even with an empty outbox, wait until all results in `in_flight` have been
+                // collected. One of them may be a refusal, which must be reported.
                 if stdin_ended && pending_count == 0 && in_flight.is_empty() {
                     return Ok(first_error.unwrap_or(Exit::Ok));
                 }
@@ -134,8 +137,11 @@ async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> Command
     }
 }
 
-/// Prints incoming messages until the client has caught up. Commands read the store, and an encrypted
-/// message is decrypted only when it is delivered. Warns and returns after [`BACKLOG_TIMEOUT`].
+/// Prints incoming messages until the client has caught up. Warns and returns after
+/// [`BACKLOG_TIMEOUT`].
+///
+/// This must precede the first command, because commands read the local store, and an encrypted
+/// message is decrypted only when it is delivered.
 async fn receive_backlog(inbox: &mut Inbox, conversation: ConversationId) -> Result<(), Failure> {
     let receive = async {
         loop {
@@ -199,9 +205,11 @@ async fn wait_for_outbox(client: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads the newest messages into the store, where a command looks for the last one. Some are never
-/// delivered to this client: those that `synod tail` has consumed, those from before the login, and
-/// the missed posts of a channel.
+/// Fetches the conversation's newest messages into the local store, where a command looks for the
+/// last message.
+///
+/// Delivery alone is not enough, because some messages are never delivered to this client: those
+/// that `synod tail` has consumed, those from before the login, and the missed posts of a channel.
 async fn store_newest_page(client: &Client, to: &Recipient) -> Result<(), Failure> {
     let query = HistoryQuery {
         conversation: to.clone(),
@@ -221,7 +229,8 @@ fn print_incoming(conversation: ConversationId, event: Option<ClientEvent>) -> R
     Ok(())
 }
 
-/// Unescapes a line: an extra leading `/` sends a command as text.
+/// Removes the first slash from an escaped command, such as `//encrypt`, so that the line is sent
+/// as the text `/encrypt`. Other lines are returned unchanged.
 fn unescape(line: &str) -> &str {
     match line.strip_prefix("//") {
         Some(command)

@@ -11,7 +11,8 @@ use synod_client::messenger::{
 use super::{LOOKUP_TIMEOUT, transcript};
 use crate::user::session::check_running;
 
-/// Conversations that are printed without a terminal: the largest page that the cluster returns.
+/// How many conversations are printed when there is no terminal. This is the largest page that the
+/// cluster returns.
 const PRINTED_MAX: u32 = 100;
 
 /// One row of the conversation list.
@@ -22,7 +23,8 @@ pub(super) struct ConversationSummary {
     /// The display name of the user or group, or empty.
     pub(super) name: String,
     pub(super) unread: usize,
-    /// There may be more than `unread`.
+    /// Whether counting stopped at a limit, so that there may be more unread messages than
+    /// `unread`.
     pub(super) is_unread_capped: bool,
     /// Unread messages that mention the user.
     pub(super) mentions: usize,
@@ -56,11 +58,11 @@ pub(super) struct ListRows {
     pub(super) summaries: Vec<ConversationSummary>,
     /// There may be conversations after these.
     pub(super) has_more: bool,
-    /// The rows are only what this device had stored.
+    /// Whether the rows come only from this device's local store, not from the cluster.
     pub(super) is_local: bool,
 }
 
-/// A list of the client, with the rows that it has reported so far.
+/// One of the client's conversation lists, with the rows that it has reported so far.
 pub(super) struct LiveList {
     pub(super) list: std::rc::Rc<ConversationList>,
     updates: Subscription<Conversation, ListStatus>,

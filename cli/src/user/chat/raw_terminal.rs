@@ -52,15 +52,17 @@ impl RawTerminal {
             restore();
             previous_hook(panic);
         }));
-        // `draw` sets the size, because ratatui draws nothing on a terminal that reports none.
+        // Use a fixed viewport, whose size `draw` sets. If ratatui detected the size itself, it
+        // would draw nothing on a terminal that does not report one.
         let options = TerminalOptions { viewport: Viewport::Fixed(Rect::ZERO) };
         let screen = DefaultTerminal::with_options(CrosstermBackend::new(io::stdout()), options)?;
         let (sender, events) = mpsc::channel(QUEUED_EVENTS_MAX);
         let guard = RawTerminal { screen, events };
         terminal::enable_raw_mode()?;
         execute!(io::stdout(), EnterAlternateScreen, EnableBracketedPaste, DisableLineWrap)?;
-        // Polling an `EventStream` can block on an incomplete escape sequence, and the UI would
-        // then miss signals. The process exits without waiting for this thread.
+        // Read events on a blocking thread instead of with an `EventStream`. Polling that stream
+        // can block on an incomplete escape sequence, and the UI would then miss signals. The
+        // process exits without waiting for this thread.
         tokio::task::spawn_blocking(move || forward_events(&sender));
         Ok(guard)
     }
@@ -81,7 +83,8 @@ impl RawTerminal {
     /// Drops all input that was typed but not yet handled.
     pub(super) async fn discard_typeahead(&mut self) -> io::Result<()> {
         while let Ok(Some(_)) = timeout(TYPEAHEAD_GAP, self.events.recv()).await {}
-        // On a busy machine, the input thread may not have read everything yet.
+        // Also discard the input that is still in the terminal's buffer. On a busy machine, the
+        // input thread may not have read everything yet.
         Ok(tcflush(io::stdin(), QueueSelector::IFlush)?)
     }
 }
@@ -94,7 +97,8 @@ impl Drop for RawTerminal {
 
 /// Reads events until the terminal or the channel closes.
 fn forward_events(sender: &mpsc::Sender<Event>) -> io::Result<()> {
-    // crossterm does not report the end of input: without a timeout, it would retry forever.
+    // crossterm does not report the end of input, and would retry reading forever. So poll with a
+    // timeout, and check between polls that stdin is still a terminal.
     while io::stdin().is_terminal() {
         if event::poll(HANGUP_CHECK_INTERVAL)? && sender.blocking_send(event::read()?).is_err() {
             break;
@@ -108,7 +112,8 @@ fn forward_events(sender: &mpsc::Sender<Event>) -> io::Result<()> {
 fn force_emoji_widths(buffer: &mut Buffer) {
     for cell in buffer.content.iter_mut().filter(|cell| cell.symbol().contains('\u{fe0f}')) {
         let Some(width) = NonZeroU16::new(cell.cell_width()) else { continue };
-        // Erase the cells first (ECH), because some terminals draw the emoji in only one.
+        // Erase the emoji's cells first, with the ECH escape sequence. Some terminals draw the
+        // emoji in only one cell, and would leave old content in the other.
         let symbol = format!("\u{1b}[{width}X{}", cell.symbol());
         cell.set_symbol(&symbol).set_diff_option(CellDiffOption::ForcedWidth(width));
     }

@@ -7,7 +7,10 @@ use synod_client::messenger::{
 
 use crate::user::encryption;
 
-/// Precedes plaintext in an encrypted conversation. A node can forge what predates the encryption.
+/// The prefix shown before a plaintext message in an encrypted conversation.
+///
+/// The warning is needed because a node can forge plaintext messages that appear to be from before
+/// encryption was turned on.
 const PLAINTEXT_MARK: &str = "[not encrypted] ";
 
 /// One displayed message, or a note in place of missing ones.

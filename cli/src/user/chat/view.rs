@@ -62,7 +62,7 @@ pub(super) struct ChatPane {
     pub(super) id: String,
     /// All members of a group, including this user; for a direct conversation, only the other user.
     pub(super) members: Vec<String>,
-    /// The number of all members of a channel, whose `members` are only the owners and admins.
+    /// For a channel, the total number of members. `members` then lists only the owners and admins.
     pub(super) channel_size: Option<usize>,
     /// Online state and last-seen time of the members whose presence is visible.
     pub(super) presence: BTreeMap<String, (bool, Option<Timestamp>)>,
@@ -111,8 +111,10 @@ pub(super) fn content_rows(ui: &UiState, size: TerminalSize) -> usize {
     size.height.saturating_sub(RESERVED_ROWS + notice_rows(ui, size.width.max(WIDTH_MIN)).len())
 }
 
-/// Returns the seq of the oldest fully visible message that follows all visible gaps. The previous
-/// page ends just before it.
+/// Returns the seq of the oldest message that is fully visible on screen. Scrolling back shows the
+/// page that ends just before this seq.
+///
+/// If a gap (missing messages) is visible, only the messages after the last gap are considered.
 pub(super) fn oldest_visible_seq(ui: &UiState, size: TerminalSize) -> Option<Seq> {
     let Pane::Chat(chat_pane) = &ui.pane else { return None };
     let mut free_rows = content_rows(ui, size);
@@ -208,7 +210,8 @@ fn footer(ui: &UiState) -> Vec<Span> {
     spans
 }
 
-/// Returns at most `height` rows. The last one says so if the list goes on.
+/// Returns at most `height` rows of the conversation list. If there are more conversations, the
+/// last row says so.
 fn list_rows(ui: &UiState, list_pane: &ListPane, height: usize) -> Vec<Vec<Span>> {
     let ListPane { rows: list::ListRows { summaries, has_more, is_local }, first } = list_pane;
     if summaries.is_empty() && !has_more && height > 0 {
@@ -239,8 +242,10 @@ fn list_rows(ui: &UiState, list_pane: &ListPane, height: usize) -> Vec<Vec<Span>
     rows
 }
 
-/// Returns the rows of each entry, preceded by a date row whenever the day changes. It is lazy,
-/// because one message can have 65,000 rows: take only the entries that fill the screen.
+/// Returns the screen rows of each entry, preceded by a date row whenever the day changes.
+///
+/// The iterator is lazy, because one message can have 65,000 rows. The caller should take only the
+/// entries that fill the screen.
 fn entry_blocks(
     ui: &UiState,
     chat_pane: &ChatPane,
