@@ -1,7 +1,7 @@
 //! The cryptography of the key backup: its keys, and the ids and contents of its entries.
 //!
-//! The driver decides when to upload and download. The formats are in
-//! `docs/reference/end-to-end-encryption.md`, "Key backup".
+//! The driver (the client that uses this crate) decides when to upload and download. The formats
+//! are in `docs/reference/end-to-end-encryption.md`, "Key backup".
 
 mod key;
 
@@ -16,17 +16,20 @@ pub use key::{ApprovalCode, BackupKey, InvalidRecoveryKey, RecoveryKey};
 
 /// The cluster's limit on an entry id.
 const ENTRY_ID_BYTES_MAX: usize = 160;
-/// The ids of messages begin with this.
+/// The prefix of the ids of entries that hold a message.
 pub const MESSAGE_PREFIX: &str = "m/";
-/// The ids of the user's identity and of verified contacts begin with this.
+/// The prefix of the ids of entries that hold the user's own identity or that of a verified
+/// contact.
 pub const IDENTITY_PREFIX: &str = "i/";
-/// The ids of the verifications of version 0.1 begin with this. They are only read.
+/// The prefix of the ids of verification entries written by version 0.1. This version reads such
+/// entries but does not write them.
 pub const CONTACT_PREFIX: &str = "v/";
 
 /// An entry as the cluster stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Names the message or the user. The cluster can read it.
+    /// Identifies the message or the user that the entry is about. The id is not encrypted, so the
+    /// cluster can read it.
     pub id: String,
     /// The nonce, the ciphertext and the tag.
     pub data: Vec<u8>,
@@ -53,7 +56,8 @@ pub fn identity_entry_id(owner: &UserId) -> String {
     if fits_entry_id(owner) {
         format!("{IDENTITY_PREFIX}{owner}")
     } else {
-        // No user id contains a space.
+        // The user id is too long for an entry id, so use its hash. The space after the prefix
+        // keeps this form distinct from the one above, because no user id contains a space.
         format!("{IDENTITY_PREFIX} {}", hex::encode(Sha256::digest(owner.as_str())))
     }
 }
@@ -93,15 +97,18 @@ pub fn decrypt_message(
     Some((parse_message_entry_id(&entry.id)?, content))
 }
 
-/// Returns the name of the secret which records that a message was restored. The driver stores it
-/// with an empty value among the conversation's secrets, in one transaction with the message.
-/// Otherwise a node could deliver the message's ciphertext later, as a new message.
+/// Returns the name of a marker secret, which records that a message was restored from the backup.
+///
+/// The driver stores this secret, with an empty value, among the conversation's secrets, in the
+/// same transaction as the message. Without the marker, a node could later deliver the message's
+/// ciphertext again, and the device would show it as a new message.
 pub fn shown_name(content: &BackedUpMessage) -> Vec<u8> {
     let text = content.body.as_ref().map_or("", |body| &body.text);
     incoming::restored_name(&content.sender, &content.message_id, text)
 }
 
-/// Returns the identity in an entry with its owner, or `None` if the entry is damaged.
+/// Decrypts an identity entry. Returns the user whom the identity belongs to and the identity, or
+/// `None` if the entry is damaged.
 pub fn decrypt_identity(
     key: &BackupKey,
     user: &UserId,
@@ -112,15 +119,20 @@ pub fn decrypt_identity(
     Some((owner, content))
 }
 
-/// Returns the contact in an entry of version 0.1 and whether they were verified, or `None` if the
-/// entry is damaged.
+/// Decrypts a contact entry that version 0.1 wrote. Returns the contact and whether they were
+/// verified, or `None` if the entry is damaged.
 pub fn decrypt_contact(key: &BackupKey, user: &UserId, entry: &Entry) -> Option<(UserId, bool)> {
     let content: BackedUpContact = decrypt(key, user, entry)?;
     Some((entry_owner(entry, CONTACT_PREFIX, &content.user)?, !content.signature_keys.is_empty()))
 }
 
-/// Returns the user that an entry is about. A node can list an entry of another kind, whose fields
-/// would be misread, so the prefix must match even if the content has the user's `long_id`.
+/// Returns the user that an entry is about.
+///
+/// The user id is normally the part of the entry's id after `prefix`. A user id that is too long
+/// for that is stored in the entry's content, and passed here as `long_id`.
+///
+/// The entry's id must start with `prefix` in both cases. Otherwise a node could return an entry of
+/// another kind, whose fields would be misread.
 fn entry_owner(entry: &Entry, prefix: &str, long_id: &str) -> Option<UserId> {
     let name = entry.id.strip_prefix(prefix)?;
     UserId::parse(if long_id.is_empty() { name } else { long_id }).ok()

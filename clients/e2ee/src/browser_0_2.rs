@@ -1,8 +1,9 @@
-//! Takes over what the TypeScript SDK of version 0.2 has stored. Nothing else needs this module.
+//! Imports the state stored by version 0.2 of the TypeScript SDK. The module is needed only for
+//! this migration.
 //!
-//! That version had an MLS library of its own, whose groups and key packages are not converted: the
-//! device joins its groups again. It keeps its signature key, so its contacts see no new device and
-//! its approval stays valid.
+//! That version used its own MLS library. Its MLS groups and key packages are not converted, so the
+//! device joins its groups again. The device does keep its signature key, so its contacts see no
+//! new device and its approval stays valid.
 
 use chat::{ConversationId, UserId};
 use proto::frame::SendTarget;
@@ -13,13 +14,14 @@ use crate::{DeviceKey, Keyring, KeysError};
 /// What version 0.2 knew about an encrypted conversation, apart from its keys.
 #[derive(Debug)]
 pub struct OldConversation {
-    /// The user or group by which it is addressed.
+    /// The other user or the group that messages in this conversation are addressed to.
     pub recipient: Option<SendTarget>,
     /// The seq of the earliest handshake or ciphertext seen.
     pub encrypted_from: Option<u64>,
     /// Encrypted messages up to this seq have been processed.
     pub processed_seq: u64,
-    /// The signature keys of the last tree that the device knew, in hexadecimal.
+    /// The signature keys, in hexadecimal, of the leaves in the last MLS ratchet tree that the
+    /// device knew.
     pub known_keys: Vec<String>,
 }
 

@@ -1,7 +1,8 @@
-//! The formats of cross-signing: a user's identity key, its signature of a device, and what the
-//! user's key packages say about both.
+//! Defines the data formats of cross-signing, in which a user's identity key signs (approves) each
+//! of the user's devices.
 //!
-//! They are specified in `docs/reference/end-to-end-encryption.md`.
+//! The formats cover the identity key, its signature of a device, and the key package extension
+//! that publishes both. They are specified in `docs/reference/end-to-end-encryption.md`.
 //!
 //! `docs/design/encryption.md` explains encryption and verification with an example.
 
@@ -16,18 +17,22 @@ use crate::crypto::{Crypto, ED25519, HPKE};
 use crate::device::{claimed_identity, cross_signing_extension};
 use crate::{ApprovalCode, DeviceIdentity, IdentityError, digests, entropy};
 
-/// The most grants in one key package.
+/// The maximum number of grants in one key package. A grant passes the user's identity, in
+/// encrypted form, to another of the user's devices.
 pub(crate) const GRANTS_MAX: usize = 4;
-/// The latest valid creation time, which JavaScript can still count with.
+/// The latest valid creation time of an identity. It is low enough that calculations with it are
+/// exact in JavaScript.
 pub(crate) const CREATED_AT_MAX: u64 = (1 << 52) - 1;
-/// A grant's outer layer is encrypted like a backup entry with this id.
+/// A grant is encrypted in two layers. The outer layer is encrypted in the same way as a backup
+/// entry, and uses this string as the entry id.
 const GRANT_ENTRY_ID: &str = "grant";
-/// The HPKE info of its inner layer.
+/// The HPKE info string for a grant's inner layer.
 const GRANT_INFO: &[u8] = b"synod device approval v2 grant";
 /// The length of an X25519 public key, with which the inner layer begins.
 const KEM_OUTPUT_BYTES: usize = 32;
 
-/// The public part of a user's identity. Of several, the greatest is the current one.
+/// The public part of a user's identity. If a user has several identities, the current one is the
+/// greatest in this type's ordering: the newest, with ties broken by the key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct PublicIdentity {
     /// Unix time in milliseconds.
@@ -81,7 +86,8 @@ impl OwnIdentity {
         }
     }
 
-    /// Returns the part of the extension that approves `device` with its signature key `key`.
+    /// Signs `device` and its signature key `key` with this identity. Returns the part of the key
+    /// package extension that carries this approval.
     pub(crate) fn approve(&self, device: &DeviceIdentity, key: &[u8]) -> CrossSigning {
         CrossSigning {
             identity_key: self.public.key.clone().into(),
@@ -97,11 +103,17 @@ impl OwnIdentity {
     }
 }
 
-/// What a device needs to be given the identity: the code that it shows, and a private key.
+/// The secrets with which a device receives the user's identity from another device: the approval
+/// code that it displays, and a private key.
 ///
-/// A grant is encrypted to the key, and that again under the code. The code proves to each device
-/// that the other is the user's. The key keeps the identity secret: a code is read out or seen on a
-/// screen, and a node can keep the grant until it learns the code. Both are replaced once used.
+/// The identity is sent in a *grant*, which is encrypted twice: first to this device's public key,
+/// and then with a key derived from the code.
+///
+/// The code proves to each device that the other one belongs to the user. The private key keeps the
+/// identity secret. The code alone could not do that: it is read aloud or shown on a screen, and a
+/// node could store the grant and decrypt it once it learns the code.
+///
+/// Both secrets are replaced once they have been used.
 pub(crate) struct ApprovalSecrets {
     pub(crate) code: ApprovalCode,
     pub(crate) seed: [u8; 32],
@@ -113,7 +125,8 @@ impl ApprovalSecrets {
         pair.expect("any 32 bytes give an X25519 key")
     }
 
-    /// Returns `extension` with the fields that let another device make a grant for this one.
+    /// Adds to `extension` the fields that another device needs in order to make a grant for this
+    /// device.
     pub(crate) fn publish(&self, extension: CrossSigning) -> CrossSigning {
         let key = self.key_pair().public;
         CrossSigning {
@@ -124,7 +137,8 @@ impl ApprovalSecrets {
         }
     }
 
-    /// Returns the identity in `grant`, if that was made for these secrets.
+    /// Decrypts `grant` and returns the identity in it. Returns `None` if the grant was not made
+    /// for these secrets.
     pub(crate) fn open_grant(&self, user: &UserId, grant: &[u8]) -> Option<OwnIdentity> {
         let inner = self.code.key().decrypt(user, GRANT_ENTRY_ID, grant)?;
         let (kem_output, ciphertext) = inner.split_at_checked(KEM_OUTPUT_BYTES)?;
@@ -136,7 +150,8 @@ impl ApprovalSecrets {
     }
 }
 
-/// Encrypts `identity` for the device among the user's `devices` that shows `code`.
+/// Makes a grant: finds the device among the user's `devices` that displays `code`, and encrypts
+/// `identity` for it.
 pub(crate) fn make_grant(
     identity: &OwnIdentity,
     devices: &DeviceList,
@@ -164,17 +179,17 @@ pub(crate) fn make_grant(
 pub struct DeviceKey {
     /// The device.
     pub device: DeviceId,
-    /// Its Ed25519 key. Empty if it is not known. Such a key is never approved.
+    /// The device's Ed25519 key, or empty if it is not known. An empty key is never approved.
     pub key: Vec<u8>,
 }
 
-/// What one key package says.
+/// The information about a device that is read from its key package.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PublishedDevice {
     pub(crate) leaf: DeviceKey,
-    /// The identity whose signature of this device is valid.
+    /// The identity that has signed this device, if the key package has a valid signature.
     pub(crate) approved_by: Option<PublicIdentity>,
-    /// In hexadecimal.
+    /// The id that is derived from the device's approval code, in hexadecimal.
     pub(crate) approval_id: String,
     approval_key: bytes::Bytes,
     approval_mac: bytes::Bytes,
@@ -208,13 +223,14 @@ impl PublishedDevice {
     }
 }
 
-/// The devices that a node lists for one user. The node can omit, replay and invent any of them.
+/// The devices that a node lists for one user. The list is not trusted, because the node can omit
+/// devices, replay old key packages, and invent devices.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeviceList {
     pub(crate) user: UserId,
     pub(crate) devices: Vec<PublishedDevice>,
-    /// When the key backup was found to have no identity of the user, as Unix time in milliseconds.
-    /// `None` if it has one, or was not asked.
+    /// When the key backup was checked and found to contain no identity of the user, as Unix time
+    /// in milliseconds. `None` if the backup has one, or was not checked.
     pub no_backup_at: Option<u64>,
 }
 
@@ -222,7 +238,8 @@ impl DeviceList {
     /// The most key packages of one user that are read.
     pub const PACKAGES_MAX: usize = 32;
 
-    /// Reads the key packages of `user`, each with its publisher, whether or not they have expired.
+    /// Parses the key packages of `user`, including expired ones. Each element of `packages` is a
+    /// key package together with the device that published it.
     pub fn parse(user: &UserId, packages: &[(DeviceIdentity, Vec<u8>)]) -> DeviceList {
         let own = packages.iter().filter(|(publisher, _)| publisher.user == *user);
         let devices = own

@@ -1,8 +1,9 @@
-//! The cryptography that OpenMLS is given: the RustCrypto provider, limited to our cipher suite.
+//! The cryptography provider for OpenMLS: the RustCrypto provider, limited to our cipher suite.
 //!
-//! That provider also has NIST curves, ChaCha20 and post-quantum algorithms. [`Crypto`] refuses
-//! them, and passes only constants on. So hostile input cannot reach their code, and the linker can
-//! leave it out of the browser's module.
+//! The RustCrypto provider also has NIST curves, ChaCha20 and post-quantum algorithms. [`Crypto`]
+//! refuses them, and calls the provider only with constant algorithm arguments. Hostile input
+//! therefore cannot reach the code of the other algorithms, and the linker can leave that code out
+//! of the browser's WebAssembly module.
 
 mod hpke;
 
@@ -100,7 +101,7 @@ impl OpenMlsCrypto for Crypto {
         self.0.hash(SHA256, data)
     }
 
-    // MLS uses AES-128-GCM, and the key backup AES-256-GCM.
+    // Supports two algorithms: AES-128-GCM for MLS, and AES-256-GCM for the key backup.
     fn aead_encrypt(
         &self,
         cipher: AeadType,

@@ -20,19 +20,23 @@ use crate::{DeviceIdentity, KeysError, entropy, limits};
 const DAY_SECONDS: u64 = 24 * 3600;
 /// How long after its creation a key package may be added to a group.
 const PACKAGE_VALID_SECONDS: u64 = 84 * DAY_SECONDS;
-/// A key package is replaced when it has this much time left, which is after 30 days.
+/// A key package is replaced when it has this much validity left, which is 30 days after its
+/// creation.
 const PACKAGE_RENEWAL_MARGIN_SECONDS: u64 = 54 * DAY_SECONDS;
-/// How much longer the `Lifetime` in a key package is than the time for which it may be added.
+/// How far the `Lifetime` field of a key package extends beyond the package's real expiry, which is
+/// the time until which it may be added to a group.
 ///
-/// Only the device that adds a package should check its age. Ben may be added on Monday, with a
-/// package that expires on Tuesday, and Cyd may process that commit on Wednesday. But OpenMLS checks
-/// the `Lifetime` in every Add against the clock, and has no option to skip that. So our packages
-/// have a `Lifetime` from 1970 until a century after they expire (decision 102).
+/// Only the device that adds a package should check its age. For example, Ben may be added on
+/// Monday, with a package that expires on Tuesday, and Cyd may process that commit on Wednesday.
+/// Cyd must still accept the commit. But OpenMLS checks the `Lifetime` in every Add against the
+/// clock, and has no option to skip that. So our packages have a `Lifetime` from 1970 until a
+/// century after they expire (decision 102).
 const LIFETIME_EXCESS_SECONDS: u64 = 36_500 * DAY_SECONDS;
 /// Key packages whose private keys are retained: the current one, and two older ones that other
 /// devices may already have fetched.
 pub(crate) const PACKAGES_RETAINED: usize = 3;
-/// The key package extension that holds a `CrossSigning`, from the range for private use.
+/// The type number of the key package extension that holds a `CrossSigning`. It is in the range
+/// that MLS reserves for private use.
 const CROSS_SIGNING_EXTENSION: u16 = 0xF5D0;
 
 const SIGNER_ENTRY: &str = "signer";
@@ -43,7 +47,7 @@ const ACCEPTED_ENTRY: &str = "accepted-package";
 const PACKAGE_COUNT_ENTRY: &str = "package-count";
 /// The id of the device that the keys belong to, in hexadecimal.
 const DEVICE_ENTRY: &str = "device";
-/// How often the user has signed in again on this store, as 8 big-endian bytes.
+/// How many times the user has signed in again with this key store, as 8 big-endian bytes.
 const GENERATION_ENTRY: &str = "generation";
 
 pub(crate) struct LocalDevice {
@@ -59,8 +63,9 @@ pub(crate) struct LocalDevice {
 impl LocalDevice {
     /// Restores the stored keys, or generates a signature key pair for a new device.
     ///
-    /// A new sign-in of the same user is a new device. It gets keys of its own, and keeps the
-    /// other entries, such as the user's identity and verifications.
+    /// If the same user has signed in again, that sign-in is a new device. The new device gets its
+    /// own signature key and key packages, but keeps the store's other entries, such as the user's
+    /// identity and verifications.
     pub(crate) fn restore(
         identity: DeviceIdentity,
         rows: &SecretMap,
@@ -98,13 +103,15 @@ impl LocalDevice {
         Ok(())
     }
 
-    /// Returns how often the user has signed in again on this store.
+    /// Returns how many times the user has signed in again with this key store.
     pub(crate) fn generation(&self) -> u64 {
         counter(&self.key_store, GENERATION_ENTRY)
     }
 
-    /// Returns how many key packages the device has created since version 0.3. The private keys of
-    /// a package are gone once this has grown by [`PACKAGES_RETAINED`].
+    /// Returns how many key packages the device has created since version 0.3.
+    ///
+    /// A package's private keys are deleted once this count has grown by [`PACKAGES_RETAINED`]
+    /// since the package was created.
     pub(crate) fn package_count(&self) -> u64 {
         counter(&self.key_store, PACKAGE_COUNT_ENTRY)
     }
@@ -135,7 +142,8 @@ impl LocalDevice {
         self.packages.last().map(Vec::as_slice)
     }
 
-    /// Sets what key packages say about cross-signing, and replaces one that says something else.
+    /// Sets the content of the cross-signing extension for key packages. If the current package has
+    /// different content, it is replaced.
     pub(crate) fn set_cross_signing(&mut self, content: Vec<u8>) -> Result<(), KeysError> {
         self.cross_signing = content;
         match self.key_package().map(cross_signing_extension) {
@@ -162,8 +170,8 @@ impl LocalDevice {
         current.is_none_or(|it| expires_at(&it) <= now.0 / 1000 + PACKAGE_RENEWAL_MARGIN_SECONDS)
     }
 
-    /// Generates a last-resort key package. It can be used repeatedly until it is replaced, because
-    /// an offline device cannot publish more.
+    /// Generates a last-resort key package, which is one that can be used repeatedly until it is
+    /// replaced. Single-use packages would not work, because an offline device cannot publish more.
     pub(crate) fn renew_package(&mut self) -> Result<(), KeysError> {
         self.create_package(lifetime_until(entropy::unix_time_seconds() + PACKAGE_VALID_SECONDS))
     }
@@ -230,7 +238,7 @@ fn expires_at(package: &KeyPackage) -> u64 {
     if lifetime.not_before() == 0 {
         lifetime.not_after().saturating_sub(LIFETIME_EXCESS_SECONDS)
     } else {
-        // Clients before 0.3 state the real time.
+        // Clients before 0.3 put the real expiry time in the `Lifetime`.
         lifetime.not_after()
     }
 }
@@ -247,11 +255,12 @@ pub(crate) fn cross_signing_extension(package: &[u8]) -> Option<Vec<u8>> {
         }
         Some(rest)
     }
-    // The version and the cipher suite; the init, encryption and signature keys.
+    // Skip the version and the cipher suite, and then the init, encryption and signature keys.
     let rest = skip(package, HEADER_BYTES + 4, 3)?;
-    // The credential's type; its identity, and the five lists of capabilities.
+    // Skip the credential's type, and then its identity and the five lists of capabilities.
     let rest = skip(rest, 2, 6)?;
-    // The leaf's source, which must be a key package, and lifetime; its extensions and signature.
+    // Check that the leaf's source is a key package. Skip the leaf's lifetime, and then its
+    // extensions and signature.
     let mut rest = skip(rest.strip_prefix(&[1])?, 16, 2)?;
     let extensions = Extensions::<KeyPackage>::tls_deserialize(&mut rest).ok()?;
     extensions.unknown(CROSS_SIGNING_EXTENSION).map(|content| content.0.clone())

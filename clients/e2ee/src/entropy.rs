@@ -1,5 +1,7 @@
-//! Randomness for keys, and the wall clock for the expiry of key packages. OpenMLS reads both by
-//! itself, so injecting them here would not make the crate deterministic.
+//! Provides randomness for keys, and the wall clock for the expiry of key packages.
+//!
+//! Both come directly from the system instead of being injected by the caller. Injecting them would
+//! not make the crate deterministic, because OpenMLS reads both from the system itself.
 
 use web_time::{SystemTime, UNIX_EPOCH};
 

@@ -41,11 +41,15 @@ pub enum IdentityError {
     /// No other device of the user has this code.
     #[error("none of your other devices has this approval code: check it for typing errors")]
     WrongCode,
-    /// The device with this code runs version 0.2. It could only be sent a grant that the code
-    /// would open for ever.
+    /// The device with this code runs version 0.2, and is not approved because that would be
+    /// unsafe.
+    ///
+    /// Version 0.2 supports only an older way to transfer the identity, which anyone who learns the
+    /// code could decrypt at any later time.
     #[error("the device with this code is out of date: update it, and enter its new code")]
     OutdatedDevice,
-    /// The contact has no approved device, for example because all are of version 0.1.
+    /// The contact has no approved device, for example because all of their devices run version
+    /// 0.1.
     #[error("this user cannot be verified yet: they need an approved device with a current client")]
     NoIdentity,
     /// The contact is this device's own user.
@@ -54,7 +58,8 @@ pub enum IdentityError {
     /// The number is not the current safety number.
     #[error("this is not the current safety number: request it again and compare it")]
     NotCurrent,
-    /// An identity has the latest time that is possible, so no reset can replace it.
+    /// An existing identity has the latest possible creation time, so a reset cannot create a newer
+    /// one to replace it.
     #[error("another of your devices blocks a reset: sign out the devices that you do not know")]
     ResetBlocked,
 }

@@ -81,7 +81,8 @@ pub fn process_input(bytes: &[u8]) {
                 let joined = OpenMlsGroup::join_by_welcome(&key_store, *id, bytes);
                 assert!(!matches!(joined, Ok(Some(_))), "forged Welcome was accepted");
             }
-            // GroupInfos and key packages may be valid, since creating them needs no shared secret.
+            // Accepting a GroupInfo or a key package is not a forgery, because anyone can create a
+            // valid one without a shared secret. So the result is not checked.
             3 => drop(OpenMlsGroup::join_by_external_commit(
                 &KeyStore::default(),
                 device,

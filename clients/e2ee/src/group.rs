@@ -22,14 +22,16 @@ use crate::{DeviceIdentity, KeysError, limits};
 /// Number of past epochs whose messages can still be decrypted. The cluster accepts messages from
 /// the same number of past epochs.
 pub(crate) const PAST_EPOCHS: usize = 3;
-/// How many generations out of order a sender's message may arrive.
+/// How far out of order a sender's message may arrive, in generations. A generation is a message's
+/// position in its sender's MLS key ratchet.
 const OUT_OF_ORDER_MAX: u32 = 32;
-/// How many consecutive generations of a sender may be skipped. Re-encrypting a refused message
-/// leaves such a gap.
+/// How many consecutive generations of a sender may be skipped. Such a gap arises when the cluster
+/// refuses a message and the sender encrypts it again, which uses a new generation.
 const SKIPPED_MAX: u32 = 2000;
 /// Messages are padded to a multiple of this size, so their length reveals less.
 const PADDING_BYTES: usize = 64;
-/// Bytes of a leaf's index and its Ed25519 key, in the stored keys of a past epoch.
+/// The size of one record in the stored leaf keys of a past epoch: the leaf's index, followed by
+/// its Ed25519 key.
 const LEAF_KEY_BYTES: usize = 4 + 32;
 /// Bytes of an `MLSMessage` before its body: the version and the wire format.
 pub(crate) const HEADER_BYTES: usize = 4;
@@ -52,7 +54,8 @@ impl CommitBundle {
 /// data.
 pub(crate) struct DecryptedMessage {
     pub(crate) sender: DeviceIdentity,
-    /// The key that signed the message. Empty in an epoch that ended under version 0.1.
+    /// The key that signed the message. Empty if the message is from an epoch that ended while this
+    /// device ran version 0.1.
     pub(crate) sender_key: Vec<u8>,
     pub(crate) aad: Vec<u8>,
     pub(crate) content: Vec<u8>,
@@ -64,14 +67,17 @@ pub(crate) enum CommitOutcome {
     Merged,
     /// The commit removed this device.
     Removed,
-    /// The commit adds a key package of a client before 0.3, whose `Lifetime` has ended by this
-    /// device's clock. OpenMLS refuses that, although the commit may have been valid when it was made.
+    /// The commit adds a key package from a client before 0.3, and the package's `Lifetime` has
+    /// ended according to this device's clock.
+    ///
+    /// OpenMLS refuses such a commit, although it may have been valid when it was made.
     PackageExpired,
 }
 
 pub(crate) struct OpenMlsGroup {
     mls: MlsGroup,
-    /// The conversation's epoch in which this group was created; 0 unless by a reset.
+    /// The conversation's epoch in which this group was created; 0 unless the group was created by
+    /// a reset.
     base: u64,
 }
 
@@ -86,7 +92,8 @@ impl OpenMlsGroup {
         Ok(group.map_err(KeysError::failed)?.map(|mls| OpenMlsGroup { mls, base }))
     }
 
-    /// Accepts a group that was joined only if it belongs to conversation `id`.
+    /// Wraps an MLS group that this device has just joined. Fails unless the group belongs to
+    /// conversation `id`.
     fn for_conversation(id: ConversationId, mls: MlsGroup) -> Result<OpenMlsGroup, KeysError> {
         let base = mls_base_epoch(id, mls.group_id().as_slice());
         let base = base.ok_or_else(|| {
@@ -132,7 +139,8 @@ impl OpenMlsGroup {
             other => other.map_err(KeysError::invalid_input)?,
         };
         limits::check_welcome_info(joining.processed_welcome().unverified_group_info())?;
-        // The leaves of long-time members are older than the lifetime of a key package.
+        // Skip the lifetime check, because the leaves of long-time members are older than the
+        // lifetime of a key package.
         let joining =
             joining.skip_lifetime_validation().build().map_err(KeysError::invalid_input)?;
         let mls = joining.into_group(provider).map_err(KeysError::invalid_input)?;
@@ -173,8 +181,9 @@ impl OpenMlsGroup {
         additions: Vec<KeyPackage>,
     ) -> Result<CommitBundle, KeysError> {
         limits::check_additions(&additions)?;
-        // Packages that are valid one by one can conflict, for example by sharing a key. They must
-        // not block the change: the devices that are left out join by an external commit.
+        // Key packages that are each valid can conflict with each other, for example by sharing a
+        // key. Such a conflict must not block the commit, so on failure try again without any
+        // additions. The devices that are left out join later by an external commit.
         self.stage_commit(key_store, device, removals.clone(), additions)
             .or_else(|_| self.stage_commit(key_store, device, removals, Vec::new()))
     }
@@ -286,8 +295,10 @@ impl OpenMlsGroup {
         }
     }
 
-    /// Keeps the signature keys of the epoch that is about to end. OpenMLS reports only the
-    /// credential of a sender in a past epoch, and any leaf can claim any credential.
+    /// Stores the leaves' signature keys for the epoch that is about to end.
+    ///
+    /// For a message from a past epoch, OpenMLS reports only the sender's credential. That is not
+    /// enough to identify the sender, because any leaf can claim any credential.
     fn store_leaf_keys(&self, key_store: &KeyStore) {
         let epoch = self.mls.epoch().as_u64();
         let mut keys = Vec::new();
@@ -313,17 +324,18 @@ impl OpenMlsGroup {
         records.find_map(|it| it.strip_prefix(&index.u32().to_be_bytes())).map(<[u8]>::to_vec)
     }
 
-    /// The current epoch, as the conversation counts it.
+    /// Returns the conversation's current epoch, which is the MLS group's own epoch plus `base`.
     pub(crate) fn epoch(&self) -> u64 {
         self.base.saturating_add(self.mls.epoch().as_u64())
     }
 
-    /// Whether the tree exceeds [`LEAVES_MAX`], as one that version 0.1 stored can.
+    /// Whether the tree exceeds [`LEAVES_MAX`]. This can happen with a tree that version 0.1
+    /// stored.
     pub(crate) fn is_too_wide(&self) -> bool {
         self.mls.members().any(|member| member.index.usize() >= LEAVES_MAX)
     }
 
-    /// Whether this device's leaf is that of `package`.
+    /// Returns whether this device's leaf in the group is the leaf node from `package`.
     pub(crate) fn was_added_with(&self, package: &KeyPackage) -> bool {
         self.mls.own_leaf_node() == Some(package.leaf_node())
     }

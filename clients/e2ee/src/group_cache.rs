@@ -11,16 +11,21 @@ use crate::group_state::MlsGroupState;
 /// How many conversations stay in memory, besides those with work in progress.
 const IDLE_GROUPS_MAX: usize = 32;
 
-/// The first byte of the names that record a message as shown. A conversation has one for each
-/// message, so they are looked up one by one and never loaded together. All other names sort
-/// before them.
+/// The first byte in the name of each marker secret, which records that one message has been shown
+/// to the user.
+///
+/// A conversation has one such secret for each message, so they are looked up one by one and never
+/// loaded together. The names of all other secrets sort before them.
 pub const SHOWN_PREFIX: u8 = 0xff;
 
 /// The name and the value of a stored secret.
 pub type Secret = (Vec<u8>, Vec<u8>);
 
-/// Reads what the driver has stored of [`Keyring::take_changes`](crate::Keyring::take_changes).
-/// It must reflect every change that was taken so far.
+/// Gives the keyring read access to the secrets that the driver (the client that uses this crate)
+/// has stored.
+///
+/// The driver gets those secrets from [`Keyring::take_changes`](crate::Keyring::take_changes).
+/// Reads must reflect every change that has been taken so far.
 pub trait SecretSource: Send {
     /// Returns the conversation's secrets, without those whose name begins with [`SHOWN_PREFIX`].
     ///
@@ -46,16 +51,17 @@ struct CachedGroup {
 
 pub(crate) struct GroupCache {
     source: Box<dyn SecretSource>,
-    /// How often the user has signed in again on this store. The MLS groups of an earlier sign-in are
-    /// discarded when they are loaded.
+    /// How many times the user has signed in again with this key store. The MLS groups of an
+    /// earlier sign-in are discarded when they are loaded.
     generation: u64,
     groups: RefCell<BTreeMap<ConversationId, CachedGroup>>,
     /// Conversations whose secrets may have changed since they were last stored.
     dirty: BTreeSet<ConversationId>,
-    /// Counts the uses, to find the group that was used least recently.
+    /// A counter that is incremented on each access. Each group records its value, so that the
+    /// least recently used group can be found.
     uses: Cell<u64>,
-    /// The first read that failed. Callers get an empty group instead, which allows no send, and
-    /// nothing that they do with it is ever stored.
+    /// The error of the first read that failed. After a failed read, callers get an empty group,
+    /// which cannot be used to send. No change to that group is ever stored.
     failure: RefCell<Option<KeysError>>,
 }
 
@@ -71,8 +77,8 @@ impl GroupCache {
         }
     }
 
-    /// Returns the conversation's state, which is empty if nothing is stored. While the result is
-    /// held, no other conversation may be asked for.
+    /// Returns the conversation's state, which is empty if nothing is stored. The caller must drop
+    /// the result before it requests another conversation.
     pub(crate) fn get(&self, id: ConversationId) -> Ref<'_, MlsGroupState> {
         if !self.groups.borrow().contains_key(&id) {
             let loaded = self.source.load(id);
@@ -93,7 +99,7 @@ impl GroupCache {
         &mut self.groups.get_mut().get_mut(&id).expect("loaded above").state
     }
 
-    /// Whether the store has this secret. True if that cannot be read.
+    /// Whether the store has this secret. Returns true if the store cannot be read.
     pub(crate) fn is_stored(&self, id: ConversationId, name: &[u8]) -> bool {
         self.or_fail(self.source.contains(id, name)).unwrap_or(true)
     }
@@ -110,7 +116,7 @@ impl GroupCache {
         self.groups.borrow().keys().copied().collect()
     }
 
-    /// Returns the conversations that may have changed, and forgets that they have.
+    /// Returns the conversations that may have changed, and clears the set of dirty conversations.
     pub(crate) fn take_dirty(&mut self) -> Result<BTreeSet<ConversationId>, KeysError> {
         match self.failure.get_mut() {
             Some(error) => Err(error.clone()),
@@ -118,14 +124,16 @@ impl GroupCache {
         }
     }
 
-    /// Like `get_mut`, for a change that is being stored.
+    /// Like `get_mut`, but marks the conversation as clean. Used while its changes are being
+    /// stored.
     pub(crate) fn get_clean(&mut self, id: ConversationId) -> &mut MlsGroupState {
         self.get_mut(id);
         self.dirty.remove(&id);
         &mut self.groups.get_mut().get_mut(&id).expect("loaded above").state
     }
 
-    /// Drops the idle groups that were used least recently. None may be dirty.
+    /// Evicts the least recently used idle groups from memory. Call this only when no group has
+    /// unsaved changes.
     pub(crate) fn evict(&mut self, is_busy: impl Fn(ConversationId) -> bool) {
         let groups = self.groups.get_mut();
         if groups.len() <= IDLE_GROUPS_MAX {

@@ -26,14 +26,17 @@ use crate::metadata::{
 use crate::{DeviceIdentity, KeysError, digests};
 use crate::{EncryptionRefusal, NewDevice, Secret, UnreadableReason, outgoing, status};
 
-/// Up to this many members, every commit first checks which devices are still signed in. That costs
-/// one request per member.
+/// In a group with at most this many members, a device checks which devices are still signed in
+/// before every commit. The check costs one request per member.
 const SMALL_GROUP_MEMBERS_MAX: usize = 32;
 
 const METADATA_ENTRY: &str = "note";
 const PENDING_HANDSHAKE_ENTRY: &str = "step";
-/// The signature keys, in hexadecimal and separated by spaces, of the last tree that this device
-/// knew. It survives leaving and resetting the group.
+/// Name of the key store entry that lists the signature keys in the last MLS tree that this device
+/// knew.
+///
+/// The keys are in hexadecimal and separated by spaces. The entry is kept when the device leaves or
+/// resets the group.
 const KNOWN_KEYS_ENTRY: &str = "known";
 /// Prefix of the key store entries that map a device's identity to the signature key in its
 /// published key package.
@@ -63,7 +66,8 @@ impl MlsGroupState {
         MlsGroupState { id, key_store: KeyStore::default(), group: None, metadata }
     }
 
-    /// Restores the state from its stored rows, for a device of this generation.
+    /// Restores the state from its stored rows. `generation` is the device's current generation,
+    /// which changes with each new sign-in.
     pub(crate) fn restore(
         id: ConversationId,
         rows: Vec<Secret>,
@@ -84,7 +88,8 @@ impl MlsGroupState {
             metadata,
         };
         if state.metadata.pending_handshake.as_ref().is_some_and(|pending| pending.superseded) {
-            // A superseded handshake is not resent after a restart, so no response will arrive.
+            // The device does not resend a superseded handshake after a restart, so the cluster
+            // will never respond to it. Forget the handshake instead of waiting.
             state.metadata.pending_handshake = None;
         }
         if state.group.as_ref().is_some_and(OpenMlsGroup::is_too_wide) {
@@ -92,7 +97,8 @@ impl MlsGroupState {
             state.leave();
         }
         if state.key_store.entry(KNOWN_KEYS_ENTRY).is_none() {
-            // An earlier release joined the group without recording its keys.
+            // The entry is missing if an earlier release joined the group, because that release did
+            // not record the tree's keys. Record them now.
             state.record_tree();
         }
         if state.metadata.generation != generation {
@@ -116,8 +122,8 @@ impl MlsGroupState {
         }
     }
 
-    /// Records the keys of the current tree, and queues the other devices that the previous one
-    /// lacked for announcement.
+    /// Records the keys of the current tree. Other devices that were not in the previous tree are
+    /// queued to be announced as new.
     fn record_tree(&mut self) {
         let devices = self.devices();
         if devices.is_empty() {
@@ -140,8 +146,8 @@ impl MlsGroupState {
         std::mem::take(&mut self.metadata.unannounced)
     }
 
-    /// Marks the encrypted message at `seq` as processed. Returns false if it had been processed
-    /// before.
+    /// Marks the encrypted message at `seq` as processed. Returns false if the device has already
+    /// processed that message.
     pub(crate) fn mark_processed(&mut self, seq: u64) -> bool {
         self.set_encrypted(true);
         self.record_encrypted_seq(Some(seq).filter(|seq| *seq > 0));
@@ -152,8 +158,9 @@ impl MlsGroupState {
 
     /// Discards all MLS state because the conversation's history was rewritten.
     ///
-    /// Any node can claim a rewrite. So an encrypted conversation counts as requested from now on,
-    /// plaintext after its first handshake stays hidden, and new devices are still announced.
+    /// Any node can claim that there was a rewrite, so this must not weaken the conversation's
+    /// security. If the conversation was encrypted, encryption counts as requested from now on, and
+    /// plaintext after its first handshake stays hidden. New devices are still announced.
     pub(crate) fn discard_history(&mut self) {
         self.delete_group();
         self.drop_retired(u64::MAX);
@@ -175,7 +182,8 @@ impl MlsGroupState {
         };
     }
 
-    /// Records that a node claims to have another history than the one that this device has seen.
+    /// Records that a node claims that the conversation's history differs from what this device has
+    /// seen.
     pub(crate) fn mark_rewritten(&mut self) {
         self.metadata.was_rewritten = self.was_encrypted();
     }
@@ -184,7 +192,7 @@ impl MlsGroupState {
         self.metadata.was_rewritten
     }
 
-    /// Whether `user` had a warning while they were in the conversation.
+    /// Whether a warning about `user` was recorded while they were in the conversation.
     pub(crate) fn was_warned_of(&self, user: &UserId) -> bool {
         self.metadata.warned_users.contains(user.as_str())
     }
@@ -222,7 +230,8 @@ impl MlsGroupState {
             || self.key_store.entry(KNOWN_KEYS_ENTRY).is_some()
     }
 
-    /// Withdraws the request for encryption, unless it is too late. Returns whether it did.
+    /// Withdraws the request for encryption and returns true. Returns false, and changes nothing,
+    /// if the conversation has already been encrypted.
     pub(crate) fn cancel_encryption(&mut self) -> bool {
         if self.was_encrypted() {
             return false;
@@ -232,7 +241,8 @@ impl MlsGroupState {
         true
     }
 
-    /// Records that the cluster has refused to turn encryption on, if that was requested.
+    /// Records that the cluster has refused to turn encryption on. Does nothing unless the
+    /// application requested encryption and the conversation is not encrypted yet.
     pub(crate) fn refuse_encryption(&mut self, refusal: EncryptionRefusal) {
         if self.metadata.encryption_requested && !self.was_encrypted() {
             self.metadata.refusal = Some(refusal);
@@ -240,7 +250,8 @@ impl MlsGroupState {
     }
 
     pub(crate) fn refusal(&self) -> Option<&EncryptionRefusal> {
-        // Another member may have succeeded since.
+        // Ignore the refusal if the conversation is encrypted, because another member may have
+        // turned encryption on since.
         self.metadata.refusal.as_ref().filter(|_| !self.was_encrypted())
     }
 
@@ -283,8 +294,8 @@ impl MlsGroupState {
         self.metadata.last_change
     }
 
-    /// Advances the latest known membership change. A roster requested from now on reflects at
-    /// least this change.
+    /// Raises the number of the latest known membership change to `change`. A member list that the
+    /// device requests from now on reflects at least this change.
     pub(crate) fn advance_last_change(&mut self, change: ChangeNumber) {
         self.metadata.last_change = self.metadata.last_change.max(change.0);
     }
@@ -306,7 +317,7 @@ impl MlsGroupState {
             || (self.metadata.is_group() && self.metadata.members.contains(user.as_str()))
     }
 
-    /// Whether this device's user is known to be no member of the chat group any more.
+    /// Whether this device knows that its user is no longer a member of the chat group.
     pub(crate) fn has_left(&self, device: &LocalDevice) -> bool {
         let members = &self.metadata.members;
         self.metadata.is_group()
@@ -314,7 +325,8 @@ impl MlsGroupState {
             && !members.contains(device.identity().user.as_str())
     }
 
-    /// False for a chat group whose roster this device has yet to fetch.
+    /// Whether this device knows the conversation's members. This is false only for a chat group
+    /// whose member list the device has not fetched yet.
     pub(crate) fn knows_members(&self) -> bool {
         !self.metadata.is_group() || !self.metadata.members.is_empty()
     }
@@ -338,9 +350,11 @@ impl MlsGroupState {
             .collect()
     }
 
-    /// Returns whether `key` is this device's own, or the one that the device `identity` is known
-    /// to have published. A leaf's credential alone proves nothing: the member that adds a leaf can
-    /// put any identity in it.
+    /// Returns whether the signature key `key` is this device's own key, or the key that the device
+    /// `identity` is known to have published in its key package.
+    ///
+    /// The key must be checked because a leaf's credential alone proves nothing: the member that
+    /// adds a leaf can put any identity in it.
     fn is_published(&self, device: &LocalDevice, identity: &DeviceIdentity, key: &[u8]) -> bool {
         key == device.public_key()
             || self
@@ -357,8 +371,11 @@ impl MlsGroupState {
         unverified.map(|(identity, _)| identity.user).collect()
     }
 
-    /// Returns the leaves to remove: those that no member published. Only meaningful after the key
-    /// packages of all [`MlsGroupState::unverified_users`] have been fetched.
+    /// Returns the leaves that must be removed from the tree, because their key was not published
+    /// by a member of the conversation.
+    ///
+    /// The result is only meaningful after the key packages of all
+    /// [`MlsGroupState::unverified_users`] have been fetched.
     pub(crate) fn unauthorized_leaves(&self, device: &LocalDevice) -> Vec<LeafNodeIndex> {
         let members = self.group.as_ref().map(OpenMlsGroup::leaves).unwrap_or_default();
         let belongs = |identity: &DeviceIdentity, key: &[u8]| {
@@ -402,22 +419,27 @@ impl MlsGroupState {
         self.metadata.pending_handshake.as_ref().map(|pending| pending.message_id.as_str())
     }
 
-    /// Returns the epoch of the pending handshake, unless that is known to have been superseded.
+    /// Returns the epoch of the pending handshake. Returns `None` if there is no pending handshake,
+    /// or if another device's handshake is known to have superseded it.
     fn undecided_epoch(&self) -> Option<u64> {
         let pending = self.metadata.pending_handshake.as_ref();
         pending.filter(|pending| !pending.superseded).map(|pending| pending.epoch)
     }
 
-    /// Whether another device's log entry of `epoch` proves that the pending handshake was accepted.
-    /// It does if it is valid under the keys that the handshake creates.
+    /// Whether `entry`, which another device sent in `epoch`, proves that the cluster accepted this
+    /// device's pending handshake.
     ///
-    /// The epoch's number alone proves nothing. Suppose that Dora prepares a handshake and is removed
-    /// from the chat group, Anna's handshake starts the next epoch, and Dora is added again. Dora is
-    /// never sent Anna's handshake, only the entries that follow it.
+    /// The entry is proof if it is valid under the keys that the pending handshake creates.
+    ///
+    /// The epoch's number alone proves nothing. Suppose that Dora prepares a handshake and is
+    /// removed from the chat group, Anna's handshake starts the next epoch, and Dora is added
+    /// again. Dora is never sent Anna's handshake, only the entries that follow it. So she sees
+    /// entries of the next epoch although her own handshake was not accepted.
     pub(crate) fn is_acceptance_proven(&self, epoch: u64, entry: MlsEntry<'_>) -> bool {
         let is_next = self.undecided_epoch().is_some_and(|own| epoch.checked_sub(1) == Some(own));
         let Some(group) = self.group.as_ref().filter(|_| is_next) else { return false };
-        // Neither merging nor decrypting can be undone, so they are tried on a copy.
+        // The check merges the pending commit and decrypts the entry. Neither step can be undone,
+        // so both run on a copy of the key store.
         let mut copy = KeyStore::default();
         copy.import_mls_values(&self.key_store);
         let Ok(Some(mut group)) = OpenMlsGroup::load(&copy, self.id, group.base()) else {
@@ -458,7 +480,8 @@ impl MlsGroupState {
         self.metadata.reset_in.is_some()
     }
 
-    /// Proposes a new group for these devices and this one, if a reset is needed.
+    /// If the group needs a reset, prepares the handshake that replaces it with a new group of this
+    /// device and the devices in `others`.
     pub(crate) fn reset(
         &mut self,
         device: &LocalDevice,
@@ -500,8 +523,9 @@ impl MlsGroupState {
         packages.into_iter().filter(|package| belongs(package) && is_new(package)).collect()
     }
 
-    /// Prepares an external commit from the cluster's GroupInfo of `epoch`. If that is unusable,
-    /// a reset is needed instead.
+    /// Prepares an external commit, by which this device joins the group, from the cluster's
+    /// GroupInfo of `epoch`. If the GroupInfo is unusable, marks the group as needing a reset
+    /// instead.
     pub(crate) fn join(
         &mut self,
         device: &LocalDevice,
@@ -514,8 +538,8 @@ impl MlsGroupState {
             "the device must be outside the group, with no pending handshake"
         );
         self.delete_group();
-        // The leaves of the joined tree are unverified. With an empty member list, the device
-        // fetches the roster and key packages as soon as it has joined.
+        // The device has not verified the leaves of the tree that it is about to join. Clearing the
+        // member list makes it fetch the members and their key packages as soon as it has joined.
         self.metadata.members.clear();
         match OpenMlsGroup::join_by_external_commit(&self.key_store, device, self.id, group_info) {
             Ok((group, commit))
@@ -532,15 +556,19 @@ impl MlsGroupState {
         }
     }
 
-    /// Returns whether the group is small enough to fetch every member's key packages before each
-    /// commit, which removes devices that have signed out. In larger groups each leaf is verified
-    /// only once.
+    /// Returns whether the group is small enough that the device fetches every member's key
+    /// packages before each commit.
+    ///
+    /// The commit can then remove the devices that have signed out. In larger groups each leaf is
+    /// verified only once.
     pub(crate) fn is_small(&self) -> bool {
         self.metadata.members.len() <= SMALL_GROUP_MEMBERS_MAX
     }
 
     /// Prepares a commit that updates this device's leaf, removes unauthorized leaves, and adds the
-    /// new devices among `packages`. If the tree allows no commit, a reset is needed instead.
+    /// new devices among `packages`.
+    ///
+    /// If no commit can be made on the current tree, marks the group as needing a reset instead.
     pub(crate) fn prepare_commit(
         &mut self,
         device: &LocalDevice,
@@ -556,7 +584,8 @@ impl MlsGroupState {
         let group = self.group.as_mut().expect("a member device has a group");
         let epoch = group.epoch();
         match group.prepare_commit(&self.key_store, device, removals, additions) {
-            // Only a device that encrypts to a key in the tree finds out that it is unusable.
+            // The commit failed, so a key in the tree may be unusable. A device finds that out only
+            // when it tries to encrypt to the key.
             Err(KeysError::Failed(_)) => {
                 self.retire();
                 self.metadata.reset_in = Some(epoch);
@@ -573,12 +602,15 @@ impl MlsGroupState {
         commit: CommitBundle,
     ) -> Result<(), KeysError> {
         if commit.is_oversized() {
-            // A stored handshake that no frame can carry would end every connection.
+            // Do not store a handshake that is too large for a frame. The device would resend it on
+            // every new connection, and the oversized frame would cause each connection to be
+            // closed.
             self.discard_commit(kind)?;
             return Err(KeysError::invalid_input("the group's devices do not fit in a handshake"));
         }
         let CommitBundle { commit, welcome, group_info } = commit;
-        // The GroupInfo is signed again for every attempt, so each attempt gets its own message id.
+        // The message id is derived from the GroupInfo. The GroupInfo is signed again for every
+        // attempt at a handshake, so each attempt gets its own id.
         let message_id = digests::derive_message_id(&group_info);
         let change = ChangeNumber(self.metadata.last_change);
         let content = MlsContent::Handshake(Handshake { commit, welcome, group_info, change });
@@ -624,7 +656,8 @@ impl MlsGroupState {
     fn discard_commit(&mut self, kind: HandshakeKind) -> Result<(), KeysError> {
         match (kind, &mut self.group) {
             (HandshakeKind::Commit, Some(group)) => group.clear_pending_commit(&self.key_store)?,
-            // The state prepared for creating or joining a group never became valid.
+            // The refused handshake was meant to create or join a group. The group state that was
+            // prepared for it never became valid, so delete it.
             _ => self.delete_group(),
         }
         Ok(())
@@ -656,7 +689,8 @@ impl MlsGroupState {
                 since: self.metadata.since,
                 until: group.epoch(),
             };
-            // The count matters only if a node repeats epochs.
+            // Limit the number of retired groups by dropping the oldest. The limit is reached only
+            // if a node delivers the same epochs repeatedly.
             let excess = self.metadata.retired.len().saturating_sub(PAST_EPOCHS);
             for old in self.metadata.retired.drain(..excess) {
                 self.key_store.archive(&old.archive_prefix(), SecretMap::new());
@@ -680,9 +714,12 @@ impl MlsGroupState {
         self.metadata.encrypted_from = earliest;
     }
 
-    /// Gives up the pending handshake if it is of `epoch`, because another one has won. Also if it
-    /// is of an earlier epoch: the handshake of `epoch` has then not proven its acceptance, so this
-    /// device cannot follow the group either way.
+    /// Abandons the pending handshake, after another device's handshake of `epoch` has arrived.
+    ///
+    /// If the pending handshake is also of `epoch`, the cluster has accepted the other one in its
+    /// place. If the pending handshake is of an earlier epoch, the other handshake has failed to
+    /// prove that the pending one was accepted. This device then cannot follow the group, whether
+    /// or not its handshake was accepted.
     fn supersede_pending_handshake(&mut self, epoch: u64) -> Result<(), KeysError> {
         let pending = self.metadata.pending_handshake.as_mut();
         let Some(pending) = pending.filter(|it| !it.superseded && it.epoch <= epoch) else {
@@ -727,7 +764,8 @@ impl MlsGroupState {
                 return Ok(());
             }
             if epoch > current || handshake.commit.is_empty() {
-                // This device missed a handshake, or this one is a reset.
+                // Either this device missed an earlier handshake, or this handshake resets the
+                // group. In both cases, the device cannot continue with its current group.
                 self.retire();
             } else {
                 let outcome = group.process_commit(&self.key_store, &handshake.commit);
@@ -740,7 +778,9 @@ impl MlsGroupState {
                 match outcome {
                     Ok(CommitOutcome::Merged) => return Ok(()),
                     Ok(CommitOutcome::Removed) => self.leave(),
-                    // The others can follow the commit, so this device only has to join again.
+                    // This device rejects the commit because of an expired key package. The other
+                    // members can process the commit, so the group needs no reset. This device only
+                    // has to join again.
                     Ok(CommitOutcome::PackageExpired) => self.retire(),
                     Err(error) => {
                         self.retire();
@@ -750,12 +790,14 @@ impl MlsGroupState {
             }
         }
         self.metadata.membership = MembershipState::NotJoined;
-        // With a pending handshake of its own, the device is about to join at a later epoch.
+        // If the device has its own handshake pending, it is about to join at a later epoch, so it
+        // does not use this Welcome.
         let is_joining = self.undecided_epoch().is_some();
         if !is_joining && self.try_join_by_welcome(device, epoch, handshake) {
             return self.renew_used_package(device);
         }
-        // A device outside the group can only check that the GroupInfo allows joining.
+        // A device outside the group cannot process the commit. Its only way to validate the
+        // handshake is a trial join with the GroupInfo, whose result is discarded.
         OpenMlsGroup::join_by_external_commit(
             &KeyStore::default(),
             device,
@@ -765,8 +807,10 @@ impl MlsGroupState {
         .map(drop)
     }
 
-    /// Replaces the newest key package if the Welcome used it. Renewing after every Welcome would let
-    /// a few of them evict a package that others still use.
+    /// Replaces the newest key package, but only if the Welcome used it.
+    ///
+    /// If every Welcome caused a renewal, a few Welcomes could evict a package that other devices
+    /// still use.
     fn renew_used_package(&self, device: &mut LocalDevice) -> Result<(), KeysError> {
         let provider = device.key_store.provider();
         let newest = device.key_package().and_then(|bytes| parse_key_package(provider, bytes).ok());
@@ -776,7 +820,8 @@ impl MlsGroupState {
         }
     }
 
-    /// Joins by the handshake's Welcome. False if that is for other devices, used or invalid.
+    /// Joins using the handshake's Welcome. Returns false if the Welcome is for other devices, has
+    /// already been used, or is invalid.
     fn try_join_by_welcome(
         &mut self,
         device: &LocalDevice,
@@ -897,8 +942,10 @@ impl MlsGroupState {
             }
         };
         if epoch > group.epoch() {
-            // Handshakes were skipped, or expired while this device was offline. But a pending
-            // commit may have been accepted and this message be invalid, so its response decides.
+            // The message is from a later epoch, so this device has missed handshakes: they were
+            // skipped, or expired while it was offline. The device must then leave the group and
+            // join again. But if it has a commit pending, that commit may have been accepted and
+            // this message may be invalid, so wait for the response to the commit instead.
             if self.undecided_epoch().is_none() {
                 self.leave();
             }
@@ -939,8 +986,8 @@ impl MlsGroupState {
     }
 }
 
-/// Returns the path of a cluster asset without query and fragment, which only members may see.
-/// `None` for any other URI.
+/// Returns the path of a cluster asset, or `None` for any other URI. The query and fragment are
+/// removed, because only the conversation's members may see them.
 fn asset_path(uri: &str) -> Option<&str> {
     let path = uri.split(['?', '#']).next()?;
     AssetId::from_path(path)?.ok().map(|_| path)

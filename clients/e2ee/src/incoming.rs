@@ -14,18 +14,21 @@ use crate::metadata::MembershipState;
 use crate::status::{self, EncryptionStatus, UnreadableReason};
 use crate::{DeviceIdentity, Keyring, KeysError, NewDevice, SHOWN_PREFIX, digests};
 
-/// What became of a delivered message.
+/// The result of processing a delivered message, which tells the caller what to store and show.
 #[derive(Debug)]
 pub enum Received {
-    /// It is not encrypted, and need not be.
+    /// The message is plaintext, which is allowed at its position in the conversation.
     Plaintext,
-    /// It is not encrypted, and claims a place before the start of encryption in a history that a
-    /// node has rewritten since. Keep it as history, but do not present its content as new.
+    /// The message is plaintext, and its seq is before the start of encryption. However, a node has
+    /// since rewritten the conversation's history, so that seq is only a claim.
+    ///
+    /// Keep the message as history, but do not present its content as new.
     RewrittenPlaintext,
-    /// Its body must be replaced with this one: the plaintext, or a marker for a handshake or an
-    /// unreadable message. See [`EncryptionStatus`].
+    /// The caller must replace the message's body with this one. It is the plaintext, or a marker
+    /// for a handshake or an unreadable message. See [`EncryptionStatus`].
     NewBody(Box<frames::MessageBody>),
-    /// This device has sent it or processed it before, so the result is in the store.
+    /// This device sent the message itself or has processed it before, so the store already has the
+    /// result.
     AlreadyDecrypted,
 }
 
@@ -51,7 +54,9 @@ impl Keyring {
         let decrypted = match (&sealed.content, sender) {
             (Some(Content::Handshake(handshake)), _) => {
                 if is_own {
-                    // The delivery can overtake the response. A failure leads to a new join.
+                    // The device's own handshake can be delivered before the response to sending
+                    // it, so treat the delivery as its acceptance. If that fails, the device joins
+                    // the group again.
                     let _ = self.on_handshake_accepted(id, &message.message_id, message.seq);
                 }
                 let body = self.receive_handshake(now, id, message.seq, epoch, handshake);
@@ -85,7 +90,8 @@ impl Keyring {
         }
     }
 
-    /// Returns the group or the other user that `message` names, provided that `id` derives from it.
+    /// Returns the group or the other user that `message` names, provided that the conversation id
+    /// `id` is derived from that recipient.
     fn reply_target(&self, id: ConversationId, message: &frames::Message) -> Option<SendTarget> {
         let own = self.device.identity();
         let to = if !message.group.is_empty() {
@@ -116,12 +122,14 @@ impl Keyring {
             Err(KeysError::InvalidInput(_)) => {
                 status::unreadable_body(epoch, UnreadableReason::InvalidHandshake)
             }
-            // Any other failure is this device's own, so the sender is not blamed.
+            // Any other error is caused by this device and not by the sender, so the handshake is
+            // not reported as invalid.
             Ok(()) | Err(_) => status::processed_handshake_body(epoch, &self.take_new_devices(id)),
         }
     }
 
-    /// Applies another device's handshake. After `InvalidInput`, this device resets the group.
+    /// Applies another device's handshake. If the result is `InvalidInput`, this device will reset
+    /// the MLS group.
     pub(crate) fn apply_handshake(
         &mut self,
         now: Duration,
@@ -130,7 +138,8 @@ impl Keyring {
         epoch: u64,
         handshake: &Handshake,
     ) -> Result<(), KeysError> {
-        // The handshake may remove an unapproved leaf that no review has seen yet.
+        // Check the leaves before applying the handshake. The handshake may remove an unapproved
+        // leaf that no earlier check has seen, and the device would then never notice that leaf.
         self.check_leaves(id);
         self.infer_acceptance(id, epoch, MlsEntry::Commit(&handshake.commit))?;
         let group = self.groups.get_mut(id);
@@ -168,10 +177,12 @@ impl Keyring {
         if is_direct && sender.user != own.user && !own.is_direct_with(&sender.user, id) {
             return Err(UnreadableReason::AuthenticationFailed);
         }
-        // MLS rejects a ciphertext that is repeated. But a node can also tell the sender that its
-        // message was refused, and then deliver both that ciphertext and the one that replaces it.
+        // Make sure that a message is shown only once. MLS rejects a repeated ciphertext, but that
+        // is not enough. A node can tell the sender that its message was refused, so that the
+        // sender encrypts it again, and then deliver both ciphertexts.
         let name = shown_name(sender, &sender_key, message_id);
-        // Or it can withhold the ciphertext until the key backup has supplied the message.
+        // A node can also withhold the ciphertext until the message has been restored from the key
+        // backup. The message must not be shown twice in that case either.
         let restored = restored_name(sender.user.as_str(), message_id, &body.text);
         let is_stored = self.groups.is_stored(id, &name) || self.groups.is_stored(id, &restored);
         if is_stored || !self.newly_shown.insert((id, name)) {
@@ -195,7 +206,8 @@ impl Keyring {
         self.encrypted_from(id).is_some_and(|from| seq >= from)
     }
 
-    /// Removes content that only a node can have written from a message, which may be out of order.
+    /// Removes from a message any content that only a node can have written. Messages may be passed
+    /// in any order.
     ///
     /// Apply it to stored messages too: the device may have learnt since that encryption began
     /// earlier than it knew when it stored them.
@@ -208,15 +220,18 @@ impl Keyring {
         }
         status::clear_edits_and_reactions(message);
         message.body = Some(if status::is_deleted(message) {
-            // The mark must not let a node give the message content.
+            // The body is not authenticated. Clear it, because a node could otherwise get its own
+            // content past this check by marking the message as deleted.
             frames::MessageBody::default()
         } else {
             status::unreadable_body(0, UnreadableReason::UnexpectedPlaintext)
         });
     }
 
-    /// Records added and removed members. Only a dishonest node delivers a plaintext edit of an
-    /// encrypted message, or a plaintext reaction to one. Such a change loses its `kind`.
+    /// Processes a delivered change, and records added and removed members.
+    ///
+    /// Only a dishonest node delivers a plaintext edit of an encrypted message, or a plaintext
+    /// reaction to one. This method clears the `kind` of such a change.
     pub fn receive_change(&mut self, change: &mut frames::Change) {
         let Ok(id) = ConversationId::from_bytes(&change.conversation) else { return };
         match change.kind.as_mut().and_then(|what| what.kind.as_mut()) {
@@ -252,7 +267,9 @@ impl Keyring {
         self.groups.get_mut(id).apply_membership_change(users, are_members, change);
         let own = self.device.identity().user.as_str();
         if are_members && users.iter().any(|user| user == own) {
-            // Any keys, and any refusal, are those of an earlier membership.
+            // This device's own user was added. Any keys that the device has for the group, and any
+            // refusal that it got from the cluster, date from an earlier membership and may be out
+            // of date.
             self.check_epoch(id);
             if self.has_given_up(id) {
                 self.work(id).retry_now();
@@ -261,14 +278,19 @@ impl Keyring {
     }
 }
 
-/// Returns the name of the secret which records that a message was shown. It covers the signature
-/// key, so that an impostor cannot use up the id of another device's message.
+/// Returns the name of the secret which records that a message was shown.
+///
+/// The name is a hash that includes the sender's signature key. Otherwise an impostor could send a
+/// message with the id of another device's message, and the real one would be rejected as a
+/// duplicate.
 fn shown_name(sender: &DeviceIdentity, key: &[u8], message_id: &str) -> Vec<u8> {
     record_name(&[&sender.to_bytes(), key, message_id.as_bytes()])
 }
 
-/// Like [`shown_name`], for a message from the key backup. The entry of an own message names no
-/// device, so the text tells apart two devices that use the same id.
+/// Like [`shown_name`], for a message from the key backup.
+///
+/// The backup entry of the user's own message does not say which device sent it. The hash therefore
+/// includes the text, which distinguishes the messages of two devices that use the same message id.
 pub(crate) fn restored_name(user: &str, message_id: &str, text: &str) -> Vec<u8> {
     record_name(&[b"restored", user.as_bytes(), message_id.as_bytes(), text.as_bytes()])
 }

@@ -1,9 +1,9 @@
-//! In-memory storage for OpenMLS, with change tracking. The device and each conversation have one
-//! key store.
+//! In-memory storage for OpenMLS, with change tracking. There is one key store for the device, and
+//! one for each conversation.
 //!
-//! OpenMLS writes to it freely. The driver persists the changes, in one transaction with the
-//! messages they belong to, before any result leaves the process. The client's own entries share
-//! the storage under a reserved prefix.
+//! OpenMLS writes to the store freely. The driver (the client that uses this crate) persists the
+//! changes, in one transaction with the messages they belong to, before any result leaves the
+//! process. The client's own entries share the storage under a reserved prefix.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -31,7 +31,8 @@ pub(crate) struct KeyStore {
 }
 
 impl KeyStore {
-    /// Creates a key store from the rows that [`KeyStore::take_changes`] has left in the store.
+    /// Creates a key store from the persisted rows, which result from storing everything that
+    /// [`KeyStore::take_changes`] has returned.
     pub(crate) fn restore(rows: &SecretMap) -> Result<KeyStore, KeysError> {
         let (persisted, pieces) = StoredPieces::join(rows)?;
         Ok(KeyStore { pieces, persisted: persisted.clone(), ..KeyStore::with_values(persisted) })
@@ -73,7 +74,8 @@ impl KeyStore {
         self.archive(prefix, SecretMap::new());
     }
 
-    /// Stores a value that is archived and deleted together with those of OpenMLS.
+    /// Stores a value of the client among the OpenMLS values, so that it is archived and deleted
+    /// together with them.
     pub(crate) fn put_mls_value(&self, name: &str, value: Option<Vec<u8>>) {
         self.write(|values| match value {
             Some(value) => values.insert(name.into(), value),

@@ -28,9 +28,10 @@ use crate::{
 };
 
 /// Prefix of the device's entries that name a conversation with unfinished work. Only those
-/// conversations are loaded at a start.
+/// conversations are loaded at startup.
 const UNFINISHED_PREFIX: &str = "unfinished/";
-/// The device's generation in which the last review for unfinished work was started.
+/// Name of the entry that holds the generation in which the device last started to check all its
+/// conversations for unfinished work. Each new sign-in starts a generation.
 const REVIEWED_GENERATION_ENTRY: &str = "reviewed-generation";
 /// Stored instead of a ciphertext for a message that was sent as plaintext.
 const PLAINTEXT_MARKER: &[u8] = b"";
@@ -58,7 +59,8 @@ pub enum HandshakeRefusal {
 }
 
 impl HandshakeRefusal {
-    /// Interprets the problem that a node has sent, and its field `expected`.
+    /// Classifies the error `problem` with which a node refused a handshake. `expected` is the
+    /// error's field of that name, which holds the change number for `stale_members`.
     pub fn of(problem: EncryptionRefusal, expected: u64) -> HandshakeRefusal {
         match problem.code.as_str() {
             "stale_epoch" => HandshakeRefusal::StaleEpoch,
@@ -76,19 +78,24 @@ pub struct Keyring {
     pub(crate) trust: TrustStore,
     /// Whether the application has yet to learn of a change to `trust`.
     pub(crate) has_trust_changed: bool,
-    /// Users with a warning that is announced after their next lookup.
+    /// The users who have a new warning. The application is notified of the warning after the next
+    /// lookup of the user's key packages.
     pub(crate) newly_warned: BTreeSet<UserId>,
     pub(crate) lookups: LookupSchedule,
-    /// Conversations with a message or handshake that `lookups` does not reflect yet.
+    /// Conversations that have had a message or handshake which has not been reported to `lookups`
+    /// yet.
     pub(crate) active: BTreeSet<ConversationId>,
     pub(crate) groups: GroupCache,
-    /// The records of shown messages that are not stored yet.
+    /// Records of which messages were shown, kept here until they are stored. They prevent a
+    /// message from being shown twice.
     pub(crate) newly_shown: BTreeSet<(ConversationId, Vec<u8>)>,
     pub(crate) pending_work: BTreeMap<ConversationId, PendingKeyWork>,
     pub(crate) publish_work: PendingKeyWork,
-    /// The key package that the cluster has been offered, or was seen to have, in this run.
+    /// The key package that the cluster is known to have. Since this process started, the device
+    /// has either sent that package or seen it in a response from the cluster.
     pub(crate) published_package: Option<Vec<u8>>,
-    /// The device has replaced its identity, and has yet to tell its conversations.
+    /// The device has replaced its user's identity key, and has not announced the new key in its
+    /// conversations yet.
     pub(crate) is_identity_unannounced: bool,
     /// Conversations with a handshake that has not been sent yet.
     pub(crate) unsent_handshakes: BTreeSet<ConversationId>,
@@ -101,12 +108,12 @@ impl std::fmt::Debug for Keyring {
 }
 
 impl Keyring {
-    /// Restores the keys from the stored secrets that belong to no conversation. Without any,
-    /// creates those of a new device.
+    /// Restores the keyring from the device's stored secrets, which are those that belong to no
+    /// conversation. If there are no such secrets, creates the keys of a new device.
     ///
-    /// The secrets must be of the same user. If they are of another of the user's devices, as after
-    /// a new sign-in, the identity, the verifications and the warnings are kept. The device gets
-    /// keys of its own, and joins the MLS groups again.
+    /// The secrets must belong to the same user. If they belong to another of the user's devices,
+    /// as after a new sign-in, the identity, the verifications and the warnings are kept. The
+    /// device gets keys of its own, and joins the MLS groups again.
     ///
     /// # Errors
     /// [`KeysError::Corrupt`] if the secrets cannot be decoded.
@@ -140,8 +147,9 @@ impl Keyring {
         for id in keys.unfinished() {
             keys.resume(id);
         }
-        // After a new sign-in, the device must join every MLS group again. And version 0.2 did not
-        // record which conversations have work left. In both cases, visit them all once.
+        // Check every conversation once for unfinished work in two cases. After a new sign-in, the
+        // device must join every MLS group again. After an upgrade from version 0.2, there is no
+        // record of which conversations have work left.
         let generation = generation.to_be_bytes().to_vec();
         if !is_new && keys.entry(REVIEWED_GENERATION_ENTRY).as_ref() != Some(&generation) {
             keys.start_review();
@@ -155,8 +163,8 @@ impl Keyring {
         self.device.identity()
     }
 
-    /// Returns the conversations whose requests or handshakes the previous run left unfinished.
-    /// The keyring loads them without being asked about them.
+    /// Returns the conversations whose requests or handshakes the previous run left unfinished. The
+    /// keyring loads their secrets on its own initiative, even if no call names them.
     pub fn unfinished(&self) -> Vec<ConversationId> {
         let names = self.device.key_store.entry_names_under(UNFINISHED_PREFIX);
         names.iter().filter_map(|name| std::str::from_utf8(name).ok()?.parse().ok()).collect()
@@ -167,8 +175,9 @@ impl Keyring {
         if group.membership() != MembershipState::Joined {
             return self.is_encrypted(id) == Some(true) && group.refusal().is_none();
         }
-        // A device that has joined by a Welcome asks for the members when it first writes. Until
-        // then every other leaf looks like a non-member's, and that is no reason to load the group.
+        // A device that has joined by a Welcome does not fetch the member list until it first sends
+        // a message. Until then, every other leaf looks as if it belonged to a non-member. Such
+        // leaves do not count as unfinished work, so they do not cause the group to be loaded.
         let has_leaves_to_remove =
             group.knows_members() && !group.non_member_leaves(&self.device).is_empty();
         group.has_pending_handshake() || has_leaves_to_remove || self.lookups.is_paused(id)
@@ -197,13 +206,15 @@ impl Keyring {
     }
 
     /// Returns the secrets that changed since the last call, and frees the memory of conversations
-    /// that are not in use. Store the changes in one transaction with the decrypted messages, before
-    /// sending or showing anything. Do so before the next call of any method too, because a
-    /// conversation that has left the memory is read back from the store.
+    /// that are not in use.
+    ///
+    /// Store the changes in one transaction with the decrypted messages, before sending or showing
+    /// anything. Also store them before calling any other method, because the keyring reads a
+    /// conversation that it has evicted back from the store.
     ///
     /// # Errors
-    /// If a secret could not be read since the last call. Whatever the keyring has returned since
-    /// then is void: send and show none of it, and drop the keyring.
+    /// Fails if a secret could not be read since the last call. Everything that the keyring has
+    /// returned since then is invalid: send and show none of it, and drop the keyring.
     pub fn take_changes(&mut self) -> Result<Vec<SecretChange>, KeysError> {
         let mut changes = Vec::new();
         for id in self.groups.take_dirty()? {
@@ -224,8 +235,9 @@ impl Keyring {
         for (name, value) in self.device.key_store.take_changes() {
             changes.push(SecretChange { conversation: None, name, value });
         }
-        // Keep the conversations that the keyring uses without a call that names them, such as for a
-        // retry. The browser reads secrets only before such a call, so they could not be loaded again.
+        // Do not evict the conversations that the keyring uses on its own initiative, such as for a
+        // retry. In the browser, a conversation's secrets are only read before a call that names
+        // it, so these conversations could not be loaded again.
         self.groups.evict(|id| {
             self.pending_work.contains_key(&id)
                 || self.unsent_handshakes.contains(&id)
@@ -246,8 +258,8 @@ impl Keyring {
         self.device.key_store.put_entry(name, value);
     }
 
-    /// Starts tracking a conversation to which a message is about to be sent. `to` is ignored unless
-    /// `id` derives from it.
+    /// Starts tracking a conversation to which a message is about to be sent. `to` is ignored
+    /// unless the conversation id `id` is derived from it.
     pub fn track(&mut self, id: ConversationId, to: &SendTarget) {
         // Avoid a store write in the common case that the recipient is already known.
         let is_known = self.groups.get(id).recipient().as_ref() == Some(to);
@@ -257,7 +269,8 @@ impl Keyring {
         self.schedule(id);
     }
 
-    /// Schedules a check of whether the conversation needs key work.
+    /// Schedules a check of whether the conversation needs key work, such as joining its MLS group
+    /// or making a commit.
     pub fn schedule(&mut self, id: ConversationId) {
         self.work(id).is_dormant = false;
     }
@@ -278,9 +291,11 @@ impl Keyring {
         self.groups.get_mut(id).request_encryption();
     }
 
-    /// Returns why the cluster refused to turn encryption on. The device does not try again by
-    /// itself, and sends nothing until the request is cancelled or repeated: a node that refuses
-    /// must not get as plaintext what was written to be encrypted.
+    /// Returns why the cluster refused to turn encryption on.
+    ///
+    /// The device does not try again by itself, and sends nothing until the request is cancelled or
+    /// repeated. Otherwise a node could obtain the plaintext of messages that were meant to be
+    /// encrypted, simply by refusing.
     pub fn encryption_refusal(&self, id: ConversationId) -> Option<EncryptionRefusal> {
         self.groups.get(id).refusal().cloned()
     }
@@ -295,12 +310,14 @@ impl Keyring {
         self.groups.get_mut(id).cancel_encryption()
     }
 
-    /// Whether the conversation is encrypted for good, so that a request cannot be cancelled.
+    /// Whether the conversation is permanently encrypted. If so, a request for encryption can no
+    /// longer be cancelled.
     pub fn was_encrypted(&self, id: ConversationId) -> bool {
         self.groups.get(id).was_encrypted()
     }
 
-    /// Schedules the conversation's key work immediately, even if it was given up before.
+    /// Schedules the conversation's key work to run immediately, even if the device had given up on
+    /// it.
     pub fn schedule_now(&mut self, id: ConversationId, to: &SendTarget) {
         self.track(id, to);
         self.work(id).retry_now();
@@ -325,8 +342,9 @@ impl Keyring {
         }
     }
 
-    /// Notes that the conversation is encrypted, as its history or its entry in the list shows. The
-    /// device waits a moment for a Welcome, and then joins.
+    /// Notes that the conversation is encrypted, which the driver has seen in its history or in the
+    /// conversation list. The device waits briefly for a Welcome, and joins by itself if none
+    /// arrives.
     pub fn note_encrypted(&mut self, now: Duration, id: ConversationId) {
         let is_news = {
             let group = self.groups.get(id);
@@ -355,8 +373,10 @@ impl Keyring {
         self.groups.get(id).membership() == MembershipState::Joined
     }
 
-    /// Encrypts an encoded `MessageBody`, and returns the epoch and the MLS message. For a driver
-    /// that keeps the result itself until the cluster answers; others use [`Keyring::encrypt`].
+    /// Encrypts an encoded `MessageBody`, and returns the epoch and the MLS message.
+    ///
+    /// This is for a driver that stores the ciphertext itself until the cluster answers the send.
+    /// Other drivers use [`Keyring::encrypt`].
     ///
     /// # Errors
     /// [`KeysError::Failed`] unless the device has the keys and [may send](Keyring::can_send).
@@ -409,7 +429,8 @@ impl Keyring {
         Ok(encrypted)
     }
 
-    /// Whether a message was encrypted for an attempt that the cluster may have stored.
+    /// Whether the keyring holds a ciphertext for the message `ticket`. If so, the cluster may have
+    /// stored that ciphertext during an earlier attempt to send.
     pub fn has_ciphertext(&self, id: ConversationId, ticket: u64) -> bool {
         self.groups.get(id).entry(&ciphertext_entry_name(ticket)).is_some()
     }
@@ -438,17 +459,21 @@ impl Keyring {
         proto::frame::decode_body(Bytes::from(cached)).ok()?.encrypted
     }
 
-    /// Notes that an encrypted message is stored at `seq`, so plaintext from `seq` on is hidden. Call
-    /// it for each one that [`Keyring::receive`] does not see: an own message, one in a page of
-    /// history, or an entry of the key backup. A new device is never delivered the first handshake,
-    /// and a dishonest node could report too high a seq for it.
+    /// Notes that an encrypted message is stored at `seq`, so that plaintext from `seq` on is
+    /// hidden.
+    ///
+    /// Call this for each encrypted message that [`Keyring::receive`] does not see: the device's
+    /// own message, a message in a page of history, or an entry of the key backup. It is needed
+    /// because a new device is never delivered the first handshake, and a dishonest node could
+    /// report too high a seq for that handshake.
     pub fn on_ciphertext_stored(&mut self, id: ConversationId, seq: u64) {
         if !self.is_encrypted_at(id, seq) {
             self.groups.get_mut(id).record_encrypted_seq(Some(seq));
         }
     }
 
-    /// Returns the next handshake to send. An unanswered handshake is returned once per run.
+    /// Returns the next handshake to send. Each handshake is returned only once while the process
+    /// runs. If the cluster has not answered it, it is returned again after a restart.
     pub fn next_handshake(&mut self) -> Option<(ConversationId, MessageId, Body)> {
         while let Some(id) = self.unsent_handshakes.pop_first() {
             if let Ok(Some((message_id, body))) = self.groups.get(id).pending_handshake() {
@@ -474,8 +499,8 @@ impl Keyring {
         }
     }
 
-    /// Handles the acceptance of this device's handshake `message_id` at `seq`. It may already be
-    /// known from a later message.
+    /// Handles the acceptance of this device's handshake `message_id` at `seq`. The keyring may
+    /// already have inferred the acceptance from a later message.
     ///
     /// # Errors
     /// [`KeysError::Failed`] if OpenMLS cannot merge the commit.
@@ -489,7 +514,8 @@ impl Keyring {
         if self.is_handshake_pending(id, message_id) { self.accept_handshake(id) } else { Ok(()) }
     }
 
-    /// Accepts the pending handshake if a log entry of `epoch` shows that the cluster has.
+    /// Treats the pending handshake as accepted if `entry`, a log entry of `epoch`, proves that the
+    /// cluster has accepted it.
     pub(crate) fn infer_acceptance(
         &mut self,
         id: ConversationId,
@@ -527,7 +553,8 @@ impl Keyring {
         group.handshake_refused(refusal == HandshakeRefusal::StaleEpoch)?;
         let work = self.pending_work.entry(id).or_default();
         match refusal {
-            // The winning handshake may already have done what this one was for.
+            // Another device's handshake was accepted for this epoch. It may already have achieved
+            // what this device's handshake was meant to do, such as rotating the keys.
             HandshakeRefusal::StaleEpoch => {
                 work.needs_rekey = false;
                 work.needs_epoch_check = true;
@@ -567,8 +594,8 @@ impl Keyring {
         }
     }
 
-    /// Whether the device has stopped trying to get the conversation's keys for now, because the
-    /// cluster refused or no other member can decrypt.
+    /// Whether the device has stopped trying to get the conversation's keys for now. It stops if
+    /// the cluster refuses, or if no other member is able to decrypt messages.
     pub fn has_given_up(&self, id: ConversationId) -> bool {
         self.pending_work.get(&id).is_some_and(|work| work.given_up)
     }

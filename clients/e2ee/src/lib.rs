@@ -26,17 +26,21 @@
 //!
 //! # Invariants
 //!
-//! 1. Nothing is encrypted for a non-member, and nothing is sent as plaintext where encryption was
-//!    requested or may be enabled.
-//! 2. A message is retried with the same bytes until it is answered, and encrypted again only after
-//!    a refusal. The cluster treats different bodies with one message id as a conflict.
-//! 3. The changes are stored before any ciphertext leaves the device, and in the same transaction
-//!    as decrypted messages. That way no key is used twice, even after a crash.
+//! 1. The device encrypts nothing for a user who is not a member. It sends no plaintext to a
+//!    conversation in which encryption was requested, or in which encryption might already be on.
+//! 2. The device retries a message with the same ciphertext until the cluster answers, and encrypts
+//!    it anew only after the cluster has refused it. This is because the cluster treats two
+//!    different bodies with the same message id as a conflict.
+//! 3. The driver stores the keyring's changes before any ciphertext leaves the device, and in the
+//!    same transaction as decrypted messages. That way no key is used twice, even after a crash.
 //! 4. A message that cannot be decrypted is marked as unreadable and blocks nothing.
 //! 5. After an invalid handshake the device replaces the MLS group with a new one (decision 55).
-//! 6. In a conversation with a verified contact, nothing is encrypted while that contact or the own
-//!    user has a leaf that their identity has not signed (decision 87).
-//! 7. Whatever a node repeats, a Welcome is used once and a sender's message is shown once.
+//! 6. A user approves a device by signing it with their identity key. Suppose that Ann has verified
+//!    Ben. If the MLS group of a conversation with Ben contains a device (a leaf) of Ann or Ben
+//!    that its user has not signed, Ann's device encrypts nothing for that conversation (decision
+//!    87).
+//! 7. A node may deliver the same data again. Even so, the device uses each Welcome (the MLS
+//!    message that adds it to a group) only once, and shows each message of a sender only once.
 
 pub mod backup;
 pub mod browser_0_2;

@@ -1,5 +1,5 @@
-//! Applies the limits of [`proto::mls`] to everything that reaches OpenMLS from outside, and to the
-//! handshakes that this device makes from it (decision 90).
+//! Applies the limits of [`proto::mls`] to all outside input that reaches OpenMLS, and to the
+//! handshakes that this device builds from that input (decision 90).
 
 use chat::limits::{DEVICES_MAX, ENCRYPTED_MEMBERS_MAX, HANDSHAKE_BYTES_MAX};
 use openmls::messages::group_info::VerifiableGroupInfo;
@@ -21,7 +21,8 @@ pub(crate) fn check_welcome_info(info: &VerifiableGroupInfo) -> Result<(), KeysE
     proto::mls::check_welcome_info(&bytes).map_err(KeysError::invalid_input)
 }
 
-/// Refuses more key packages than the members of an encrypted group can have.
+/// Fails if `packages`, a number of key packages, is more than all members of the largest encrypted
+/// group can have together.
 pub(crate) fn check_roster(packages: usize) -> Result<(), KeysError> {
     if packages > ENCRYPTED_MEMBERS_MAX * DEVICES_MAX {
         return Err(KeysError::invalid_input("the members have more devices than a group can"));
@@ -29,8 +30,10 @@ pub(crate) fn check_roster(packages: usize) -> Result<(), KeysError> {
     Ok(())
 }
 
-/// Refuses additions that cannot fit in a handshake, because a Welcome takes quadratic time to
-/// make. A new leaf is in both the Welcome and the GroupInfo.
+/// Fails if the devices in `additions` cannot fit in a handshake.
+///
+/// This is checked before the handshake is built, because building a Welcome takes quadratic time.
+/// Each new leaf counts twice, since it is in both the Welcome and the GroupInfo.
 pub(crate) fn check_additions(additions: &[KeyPackage]) -> Result<(), KeysError> {
     let leaves = additions.iter().map(|package| package.leaf_node().tls_serialized_len());
     if 2 * leaves.sum::<usize>() > HANDSHAKE_BYTES_MAX {

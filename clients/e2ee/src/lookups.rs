@@ -1,7 +1,10 @@
-//! Decides when to read a user's key packages, which show the devices that the user has approved.
+//! Decides when to look up a user's key packages, which show the devices that the user has
+//! approved.
 //!
-//! A user has at most one lookup, whatever the number of conversations that wait for it. It repeats
-//! only while one does, or after a failure.
+//! A device that a verified user has not approved *pauses* sending in a conversation, which then
+//! waits for a lookup that shows the approval. There is at most one lookup per user, however many
+//! conversations wait for it. A lookup is repeated only while a conversation still waits for it, or
+//! after it has failed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +14,7 @@ use chat::{ConversationId, UserId};
 /// The first interval between repeated lookups. It doubles up to [`INTERVAL_MAX`].
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// Without a pause, activity causes at most one lookup of a user in this time.
+/// Unless a conversation is paused, activity causes at most one lookup of a user in this interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -23,7 +26,8 @@ struct Lookup {
     is_stale: bool,
     /// Another lookup must follow the one in flight.
     repeats: bool,
-    /// The paused conversations, and for each whether a lookup has failed to end its pause.
+    /// The conversations in which sending is paused because of this user's unapproved devices. The
+    /// value is true if the conversation was still paused after a lookup.
     paused: BTreeMap<ConversationId, bool>,
 }
 
@@ -42,7 +46,8 @@ impl LookupSchedule {
         lookup.is_stale = lookup.in_flight;
     }
 
-    /// Schedules lookups until the devices of `user` no longer pause the conversation.
+    /// Notes that an unapproved device of `user` has paused the conversation `id`. Lookups of the
+    /// user are then repeated until the pause ends.
     pub(crate) fn on_paused(&mut self, user: &UserId, id: ConversationId) {
         let lookup = self.pending.entry(user.clone()).or_default();
         if let std::collections::btree_map::Entry::Vacant(entry) = lookup.paused.entry(id) {
@@ -52,7 +57,8 @@ impl LookupSchedule {
         }
     }
 
-    /// Schedules a lookup that starts after now, since a handshake may announce a new identity.
+    /// Schedules a lookup of `user` after a handshake, which may announce a new identity key. The
+    /// lookup must start after this call, so one that is already in flight is followed by another.
     pub(crate) fn on_handshake(&mut self, user: &UserId) {
         let not_before = self.finished_at.get(user).map_or(Duration::ZERO, |at| *at + INTERVAL_MIN);
         let new = Lookup { not_before, ..Lookup::default() };
@@ -71,7 +77,9 @@ impl LookupSchedule {
         }
     }
 
-    /// Notes that the user's packages were read in another way, later than by a lookup in flight.
+    /// Notes that the user's key packages were just read by another request than a lookup. If a
+    /// lookup is in flight, its response may be older than that result, so the lookup is marked as
+    /// stale.
     pub(crate) fn on_overtaken(&mut self, user: &UserId) {
         if let Some(lookup) = self.pending.get_mut(user) {
             lookup.is_stale = lookup.in_flight;
@@ -92,7 +100,8 @@ impl LookupSchedule {
         waiting.map(|lookup| lookup.not_before).min()
     }
 
-    /// Returns whether the response that has arrived is usable. If not, the lookup is due again.
+    /// Notes that the response to the lookup of `user` has arrived, and returns whether it is
+    /// usable. A stale response is not usable, and the lookup is then due again.
     pub(crate) fn accept_response(&mut self, user: &UserId) -> bool {
         self.pending.get_mut(user).is_some_and(|lookup| {
             lookup.in_flight = false;
@@ -133,7 +142,7 @@ impl LookupSchedule {
         self.finished_at.contains_key(user)
     }
 
-    /// Whether the conversation's pause has outlasted a lookup of `user`.
+    /// Whether the conversation was still paused after a lookup of `user`.
     pub(crate) fn is_pause_confirmed(&self, user: &UserId, id: ConversationId) -> bool {
         self.pending.get(user).is_some_and(|lookup| lookup.paused.get(&id) == Some(&true))
     }

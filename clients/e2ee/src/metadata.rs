@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::NewDevice;
 use crate::device::PACKAGES_RETAINED;
 
-/// The most Welcomes that a conversation accepts for the same key packages. After that the device
-/// joins by an external commit.
+/// The maximum number of Welcomes that the device accepts in one conversation while it has the same
+/// key packages. Once the limit is reached, the device joins by an external commit instead.
 const USED_WELCOMES_MAX: usize = 64;
 
 /// Whether the conversation is encrypted, and whether this device is in its MLS group.
@@ -42,13 +42,15 @@ pub(crate) struct PendingHandshake {
     pub(crate) kind: HandshakeKind,
     pub(crate) epoch: u64,
     pub(crate) message_id: String,
-    /// Another device's handshake has ended this epoch, or a later one that this device cannot follow.
-    /// The cluster's response no longer matters.
+    /// Whether the cluster's response to this handshake no longer matters.
+    ///
+    /// That is the case once another device's handshake has ended this handshake's epoch, or has
+    /// ended a later epoch that this device cannot follow.
     pub(crate) superseded: bool,
 }
 
-/// A group that an invalid handshake or a reset ended. The cluster still accepts messages of its
-/// last epochs, so its keys are archived to decrypt them.
+/// An MLS group that was ended by an invalid handshake or by a reset. The cluster still accepts
+/// messages of the group's last epochs, so its keys are archived to decrypt those messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RetiredGroup {
     /// The epoch in which the group was created.
@@ -68,19 +70,23 @@ impl RetiredGroup {
 
 /// The Welcomes by which this device has joined a conversation's groups.
 ///
-/// A key package is a last-resort one, so its private keys outlive the first Welcome. A node could
-/// deliver that Welcome again, and the device would derive the keys that it has used and deleted
-/// since. So it remembers each Welcome for as long as it has a package that could open it.
+/// The device's key packages are last-resort packages, so their private keys are kept after the
+/// first Welcome. If a node delivered that Welcome again, the device would derive keys that it has
+/// already used and deleted. To prevent this, the device remembers each Welcome for as long as it
+/// has a package that could open it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UsedWelcomes {
-    /// Version 0.2 kept no record. It may have used a Welcome to any epoch up to this one.
+    /// Version 0.2 did not record Welcomes, so a Welcome to any epoch up to this one may already
+    /// have been used.
     pub(crate) unrecorded_until: u64,
-    /// The device's count of key packages at each Welcome, and the authenticator of its epoch.
+    /// For each used Welcome: the device's count of key packages at the time, and the authenticator
+    /// of the Welcome's epoch.
     used: Vec<(u64, String)>,
 }
 
 impl UsedWelcomes {
-    /// Records a Welcome to `epoch`. Returns false if it must not be used.
+    /// Records that the device uses a Welcome to `epoch`. Returns false if the Welcome must not be
+    /// used, because it may have been used before or the limit on Welcomes is reached.
     pub(crate) fn record(&mut self, package_count: u64, epoch: u64, authenticator: &[u8]) -> bool {
         let can_be_opened = |count_then: u64| package_count < count_then + PACKAGES_RETAINED as u64;
         self.used.retain(|(count_then, _)| can_be_opened(*count_then));
@@ -113,7 +119,8 @@ pub(crate) struct GroupMetadata {
     pub(crate) since: u64,
     /// The epoch in which the current group was created.
     pub(crate) base: u64,
-    /// The latest epoch, if its group is invalid: this device must reset the group, not join it.
+    /// Set to the latest epoch if the MLS group of that epoch is invalid. This device must then
+    /// reset the group instead of joining it.
     pub(crate) reset_in: Option<u64>,
     pub(crate) retired: Vec<RetiredGroup>,
     pub(crate) pending_handshake: Option<PendingHandshake>,
@@ -124,24 +131,29 @@ pub(crate) struct GroupMetadata {
     pub(crate) last_change: u64,
     /// The seq of the earliest handshake or ciphertext seen. Every later message must be encrypted.
     pub(crate) encrypted_from: Option<u64>,
-    /// A node has claimed that the history was rewritten, after it had become encrypted.
+    /// After the conversation had become encrypted, a node has claimed that its history was
+    /// rewritten.
     pub(crate) was_rewritten: bool,
-    /// The users who had a warning while they were in the conversation. A node can remove them, and
-    /// that must not hide the warning.
+    /// The users who had a warning while they were in the conversation. They are recorded so that a
+    /// node cannot hide a warning by removing the user.
     pub(crate) warned_users: BTreeSet<String>,
     /// Encrypted messages up to this seq have been processed: their plaintext is in the store and
     /// their keys are deleted.
     pub(crate) processed_seq: u64,
     /// The application requested encryption, so nothing more is sent in plaintext.
     pub(crate) encryption_requested: bool,
-    /// Why the request failed. It stays in effect until the application cancels or repeats it.
+    /// Why the request for encryption failed. The request stays in effect until the application
+    /// cancels or repeats it.
     pub(crate) refusal: Option<EncryptionRefusal>,
-    /// The device's generation when this was written. An earlier one belongs to an earlier sign-in.
+    /// The device's generation when this metadata was written. If it is lower than the current
+    /// generation, the metadata belongs to an earlier sign-in.
     pub(crate) generation: u64,
-    /// `None` in what version 0.2 has stored.
+    /// The Welcomes that the device has already used. `None` in metadata that was stored by version
+    /// 0.2.
     pub(crate) welcomes: Option<UsedWelcomes>,
     pub(crate) recipient: Option<StoredRecipient>,
-    /// Devices that were added to the group and are not listed in a stored handshake yet.
+    /// Devices that were added to the group but not yet announced as new. A device is announced by
+    /// listing it in the stored message of a handshake.
     pub(crate) unannounced: Vec<NewDevice>,
 }
 
@@ -174,8 +186,8 @@ impl GroupMetadata {
         }
     }
 
-    /// Whether the conversation's id is known to be that of a chat group. Only then does a member
-    /// list from a node count.
+    /// Whether the conversation's id is known to be that of a chat group. The device accepts a
+    /// member list from a node only for such a conversation.
     pub(crate) fn is_group(&self) -> bool {
         matches!(self.recipient, Some(StoredRecipient::Group(_)))
     }
@@ -194,7 +206,8 @@ impl GroupMetadata {
         if !are_members {
             self.members.retain(|member| !users.contains(member));
         } else if !self.members.is_empty() {
-            // An empty list means that the roster has not been fetched yet.
+            // Add the users only to a list that is not empty. An empty list means that the members
+            // have not been fetched yet, so it must stay empty.
             self.members.extend(users.iter().cloned());
         }
     }

@@ -1,11 +1,14 @@
-//! How an edit or a reaction waits in the Rust client's outbox until it is encrypted.
+//! Represents an edit or a reaction as a message body, so that it can wait in the Rust client's
+//! outbox until it is encrypted.
 
 use chat::{Body, MlsContent};
 use prost::Message as _;
 use proto::frames::{self, Relation};
 
-/// Returns the body with which a relation waits in the outbox. [`Body`] has no field for it, so it
-/// takes the place of the ciphertext until the message is encrypted.
+/// Returns the body that represents a relation (an edit or a reaction) in the outbox.
+///
+/// [`Body`] has no field for a relation, so the relation is kept in the field for the ciphertext
+/// until the message is encrypted.
 pub fn outgoing_body(relation: &Relation, text: String) -> Body {
     let content = MlsContent::Message(relation.encode_to_vec());
     let payload = chat::EncryptedPayload { epoch: chat::Epoch(0), content, silent: true };
@@ -19,7 +22,7 @@ pub fn outgoing_relation(body: &Body) -> Option<Relation> {
     Relation::decode(bytes.as_slice()).ok()
 }
 
-/// Returns the content that the members see of a body in the outbox.
+/// Converts a body in the outbox to the content that the conversation's members will see.
 pub fn outgoing_content(body: Body) -> frames::MessageBody {
     let relation = outgoing_relation(&body);
     let content = frames::MessageBody::from(body);

@@ -24,9 +24,10 @@ use crate::key_store::{SecretChanges, SecretMap};
 
 const SPLIT_PREFIX: &[u8] = b"split/";
 const PIECE_PREFIX: &[u8] = b"piece/";
-/// Other members choose parts of a value, so the hash must resist collisions.
+/// The length of a piece's hash. Other members choose parts of a stored value, so the hash must be
+/// long enough to resist deliberate collisions.
 const HASH_BYTES: usize = 16;
-/// A value up to this size is one row.
+/// A value up to this size is stored whole, in one row.
 const WHOLE_BYTES_MAX: usize = 1024;
 
 type PieceHash = [u8; HASH_BYTES];
@@ -36,7 +37,8 @@ type PieceHash = [u8; HASH_BYTES];
 pub(crate) struct StoredPieces(BTreeMap<Vec<u8>, BTreeSet<PieceHash>>);
 
 impl StoredPieces {
-    /// Returns the values that `rows` hold. Any row that is not split is a value, whatever its size.
+    /// Reassembles the values that are stored in `rows`. A row that is not part of a split value is
+    /// a whole value, whatever its size.
     pub(crate) fn join(rows: &SecretMap) -> Result<(SecretMap, StoredPieces), KeysError> {
         let mut values = SecretMap::new();
         let mut stored = StoredPieces::default();
@@ -62,7 +64,8 @@ impl StoredPieces {
         Ok((values, stored))
     }
 
-    /// Returns the changes to rows that store `value` under `name`, or delete it if that is `None`.
+    /// Returns the row changes that are needed to store `value` under `name`. If `value` is `None`,
+    /// the changes delete what is stored under `name`.
     pub(crate) fn update(&mut self, name: &[u8], value: Option<&[u8]>) -> SecretChanges {
         let split_name = [SPLIT_PREFIX, name].concat();
         let old = self.0.remove(name).unwrap_or_default();
@@ -106,7 +109,7 @@ fn cut(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     FastCDC::new(bytes, 128, 256, 1024).map(|it| &bytes[it.offset..it.offset + it.length])
 }
 
-/// The hash covers the value's name, so that no two values share a piece.
+/// Hashes a piece together with the name of its value, so that no two values share a piece.
 fn piece_hash(name: &[u8], piece: &[u8]) -> PieceHash {
     let hash = Sha256::new().chain_update((name.len() as u64).to_be_bytes()).chain_update(name);
     *hash.chain_update(piece).finalize().first_chunk().expect("SHA-256 has 32 bytes")
@@ -132,7 +135,7 @@ mod tests {
     }
 
     fn value() -> impl Strategy<Value = Vec<u8>> {
-        // Few different bytes make equal pieces likely.
+        // A value with few distinct bytes is likely to have identical pieces.
         let repetitive = (0..40_000_usize).prop_map(|length| vec![7; length]);
         prop_oneof![repetitive, prop::collection::vec(any::<u8>(), 0..3000)]
     }

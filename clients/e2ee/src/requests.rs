@@ -15,14 +15,18 @@ use crate::device::{claimed_identity, parse_key_package};
 use crate::metadata::MembershipState;
 use crate::{DeviceIdentity, DeviceList, Keyring, KeysError, limits};
 
-/// How long a device outside a group waits before it joins by an external commit. A Welcome may be
-/// in flight, and would also let it decrypt the messages sent in the meantime.
+/// How long a device outside a group waits before it joins by an external commit.
+///
+/// A Welcome for the device may be in flight. Unlike an external commit, the Welcome would also let
+/// the device decrypt the messages sent in the meantime.
 const WELCOME_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delay after the first failed request. Doubles up to [`BACKOFF_MAX`].
 const BACKOFF_INITIAL: Duration = Duration::from_millis(100);
 /// Longest retry delay. A leader election takes a second or two.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// Retry delay after a refusal. The cause can disappear without a notification: another member may
+/// Retry delay after the cluster has refused a request.
+///
+/// The device must retry because the cause can disappear without a notification: another member may
 /// add a device that supports encryption, or this user may become an admin.
 const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -35,8 +39,8 @@ pub enum KeyRequest {
     FetchGroupInfo(ConversationId),
     /// Fetches the conversation's members and the key packages of the selected ones.
     FetchRoster(ConversationId, Option<SendTarget>, PackageSelection),
-    /// Fetches a user's key packages. With `needs_identity`, also looks for an identity in the key
-    /// backup if they have none.
+    /// Fetches a user's key packages. If `needs_identity` is set and the packages show no identity
+    /// key, also looks for one in the key backup.
     FetchDevices {
         /// The user.
         user: UserId,
@@ -50,7 +54,7 @@ pub enum KeyRequest {
 pub enum PackageSelection {
     /// Every member.
     AllMembers,
-    /// Those of these users who are members.
+    /// The given users, except any who are not members.
     Users(BTreeSet<UserId>),
 }
 
@@ -76,8 +80,8 @@ pub enum KeyResponse {
         epoch: u64,
         /// Its GroupInfo, as an `MLSMessage`.
         group_info: Vec<u8>,
-        /// This user will never be sent the handshake that started the epoch, because it has expired
-        /// or precedes their membership.
+        /// Whether this user will never be sent the handshake that started the epoch. That is the
+        /// case if the handshake has expired, or was sent before the user became a member.
         is_handshake_hidden: bool,
     },
     /// The devices of the user who was looked up.
@@ -91,7 +95,7 @@ pub enum KeyResponse {
         /// Each key package with the device that published it.
         packages: Vec<(DeviceIdentity, Vec<u8>)>,
     },
-    /// The conversation does not exist, or this user is not a member, as the code says.
+    /// The conversation does not exist, or this user is not a member. The code says which.
     Gone(ProblemCode),
     /// The cluster definitely refused the request for another reason.
     Refused,
@@ -105,21 +109,29 @@ pub enum KeyResponse {
 pub(crate) struct PendingKeyWork {
     /// The cluster refuses messages until the next commit.
     pub(crate) needs_rekey: bool,
-    /// The cluster has refused this device's epoch as stale. Usually the missing handshake is on its
-    /// way, but the device must ask whether it will ever arrive.
+    /// The cluster has refused this device's epoch as stale, so the device lacks a handshake.
+    ///
+    /// That handshake is usually about to be delivered, but the device must ask the cluster whether
+    /// it will ever arrive.
     pub(crate) needs_epoch_check: bool,
     /// Users whose devices must be added to the group.
     pub(crate) users_to_add: BTreeSet<UserId>,
-    /// Those of `users_to_add` who were members when the last request was sent. Only their key
-    /// packages are sure to be in its response, and so in the commit that is made from it.
+    /// The users in `users_to_add` who were already members when the last request was sent.
+    ///
+    /// Only their key packages are sure to be in the response, so only they are sure to be added by
+    /// the commit that the device makes from the response.
     pub(crate) users_in_request: BTreeSet<UserId>,
-    /// Users with a leaf that must be removed if the next roster does not have its key package.
+    /// Users who have a leaf that must be checked. The leaf must be removed if the next roster
+    /// response has no key package for it.
     pub(crate) users_to_check: BTreeSet<UserId>,
     /// The cluster refused, or no other member supports encryption. The work is retried after
     /// [`REFUSED_RETRY_DELAY`].
     pub(crate) given_up: bool,
-    /// The device failed to enter the group, and tries again only for a message to send or to read.
-    /// A stranger's group may be costly to join and refuse every attempt.
+    /// The device failed to enter the group, and only tries again when it has a message to send or
+    /// to read.
+    ///
+    /// This limits wasted work: a group that an unknown user created may be costly to join, and may
+    /// refuse every attempt.
     pub(crate) is_dormant: bool,
     in_flight: bool,
     /// The latest membership change known when the request was sent.
@@ -129,8 +141,8 @@ pub(crate) struct PendingKeyWork {
 }
 
 impl PendingKeyWork {
-    /// Delays the next request, because a Welcome or another device's commit may make it
-    /// unnecessary.
+    /// Delays the next request. A Welcome or another device's commit may arrive in the meantime and
+    /// make the request unnecessary.
     pub(crate) fn defer(&mut self, now: Duration) {
         self.not_before = self.not_before.max(now + WELCOME_TIMEOUT);
         self.given_up = false;
@@ -156,7 +168,8 @@ impl PendingKeyWork {
         self.not_before = now + REFUSED_RETRY_DELAY;
     }
 
-    /// Gives up after a handshake that was refused or could not be made.
+    /// Gives up on the work, after the cluster refused a handshake or the device failed to prepare
+    /// one.
     pub(crate) fn give_up_handshake(&mut self, now: Duration, membership: MembershipState) {
         self.give_up(now);
         self.is_dormant = membership == MembershipState::NotJoined;
@@ -182,13 +195,17 @@ impl PendingKeyWork {
 }
 
 impl Keyring {
-    /// Returns the next request that is due, and marks it as in flight. It leaves out the
-    /// conversations that are `behind`: they have messages yet to be received, which may bring keys.
+    /// Returns the next request that is due, and marks it as in flight.
+    ///
+    /// Conversations in `behind` are skipped. The device still has messages to receive in them, and
+    /// one of those messages may give it the keys.
     pub fn next_request(&mut self, now: Duration, behind: &[ConversationId]) -> Option<KeyRequest> {
         let package = self.device.key_package();
         let is_offered = package == self.published_package.as_deref();
-        // A package that was accepted in an earlier run is usually still there. The lookup at the
-        // start shows that, and saves the cluster a write.
+        // If the cluster accepted the key package in an earlier run, the cluster usually still has
+        // the package. At startup the device looks up its own user, and the response shows whether
+        // the package is there. Waiting for that lookup before publishing saves the cluster a
+        // write.
         let was_accepted = package.is_some_and(|package| self.device.was_accepted(package));
         let may_be_there = was_accepted && !self.lookups.has_finished(&self.device.identity().user);
         if self.publish_work.is_due(now) && !is_offered && !may_be_there {
@@ -201,7 +218,8 @@ impl Keyring {
         for id in due {
             self.check_leaves(id);
             let group = self.groups.get(id);
-            // The other members remove a device that joins before it has published its package.
+            // Do not join before the key package is published. The other members would find no
+            // published key for this device's leaf, and would remove it.
             let is_early =
                 group.membership() == MembershipState::NotJoined && !is_offered && !was_accepted;
             if group.has_pending_handshake() || is_early {
@@ -210,7 +228,8 @@ impl Keyring {
             let last_change = group.last_change();
             drop(group);
             let Some(request) = self.needed_request(id) else {
-                // The next activity in the conversation creates a new entry.
+                // No request is needed, so drop the conversation's entry. The next activity in the
+                // conversation creates a new one.
                 self.pending_work.remove(&id);
                 continue;
             };
@@ -298,7 +317,8 @@ impl Keyring {
         }
         work.record_success();
         let result = match (request, response) {
-            // A node must not pass off a direct conversation as a group, whose members it chooses.
+            // Reject a roster whose recipient does not match the conversation id. Otherwise a node
+            // could present a direct conversation as a group, and choose its members.
             (_, KeyResponse::Roster { recipient, .. })
                 if !self.device.identity().reaches(&recipient, *id) =>
             {
@@ -311,7 +331,8 @@ impl Keyring {
                 self.groups.get_mut(*id).set_recipient(&recipient);
                 self.handle_roster(now, *id, selection, &members, &packages)
             }
-            // It may not exist yet, which leaves the first message to create it or be refused.
+            // The conversation may not exist yet. Treat it as not encrypted: the first message will
+            // either create it or be refused.
             (KeyRequest::FetchGroupInfo(_), KeyResponse::Gone(ProblemCode::NoSuchConversation)) => {
                 self.handle_group_info(now, *id, KeyResponse::NotEncrypted)
             }
@@ -321,7 +342,8 @@ impl Keyring {
             self.unsent_handshakes.insert(*id);
         }
         if result.is_err() {
-            // The response is unusable. Retry, since it may be usable after the next commit.
+            // The response is unusable. Give up for now and retry later, because the response may
+            // be usable after the group's next commit.
             let membership = self.groups.get(*id).membership();
             self.work(*id).give_up_handshake(now, membership);
         }
@@ -339,9 +361,11 @@ impl Keyring {
         self.announce_identity();
     }
 
-    /// Returns whether a roster lacks the key packages of a member with an unverified leaf. That
-    /// happens when a device joins by external commit while the request is in flight. Such a roster
-    /// cannot distinguish that device from an impostor.
+    /// Returns whether a roster response lacks the key packages of a member who has an unverified
+    /// leaf.
+    ///
+    /// That happens when a device joins by external commit while the request is in flight. With
+    /// such a response, the new device cannot be distinguished from an impostor.
     fn is_roster_incomplete(&self, request: &KeyRequest, response: &KeyResponse) -> bool {
         let (KeyRequest::FetchRoster(id, _, selection), KeyResponse::Roster { members, .. }) =
             (request, response)
@@ -363,7 +387,8 @@ impl Keyring {
         let device = &self.device;
         work.needs_epoch_check = false;
         match (response, state.membership()) {
-            // The conversation is known to be encrypted, so this user has lost access to it.
+            // The device knows that the conversation is encrypted, so the response `NotEncrypted`
+            // means that this user has lost access to it.
             (KeyResponse::NotEncrypted, MembershipState::NotJoined)
             | (KeyResponse::Refused | KeyResponse::Gone(_), _) => work.give_up(now),
             (KeyResponse::NotEncrypted, _) => state.set_encrypted(false),
@@ -382,7 +407,7 @@ impl Keyring {
                 MembershipState::Unknown | MembershipState::NotEncrypted,
             ) => {
                 state.set_encrypted(true);
-                // A Welcome may be in flight.
+                // Wait before joining, because a Welcome for this device may be in flight.
                 work.defer(now);
             }
             (KeyResponse::Encrypted { epoch, group_info, .. }, MembershipState::NotJoined) => {
@@ -399,8 +424,10 @@ impl Keyring {
         Ok(())
     }
 
-    /// Stores the roster, then prepares the handshake that is needed, if any: a commit that adds
-    /// members' devices and removes unauthorized leaves, a reset, or the first group.
+    /// Stores the roster, and then prepares a handshake if one is needed.
+    ///
+    /// The handshake creates the first group, resets the group, or is a commit that adds members'
+    /// devices and removes unauthorized leaves.
     fn handle_roster(
         &mut self,
         now: Duration,
@@ -423,14 +450,16 @@ impl Keyring {
                 continue;
             };
             published.insert(identity, key);
-            // A device with an invalid key package cannot be added. It joins by an external commit.
+            // A device with an invalid key package cannot be added, so skip it. That device has to
+            // join by an external commit.
             valid_packages.extend(parse_key_package(device.key_store.provider(), package).ok());
         }
         state.update_roster(members, |user| selection.includes(user), published);
         work.users_to_check.retain(|user| !selection.includes(user));
         let is_due = work.needs_rekey || !work.users_to_add.is_empty();
         match state.membership() {
-            // A node can make two requests overlap, by claiming that the history was rewritten.
+            // A handshake can already be pending here, because a node can make two requests overlap
+            // by claiming that the history was rewritten.
             _ if state.has_pending_handshake() => Ok(()),
             MembershipState::Joined if is_due || !state.unauthorized_leaves(device).is_empty() => {
                 state.prepare_commit(device, valid_packages)

@@ -1,12 +1,13 @@
 //! Visits every stored conversation after a change that concerns them all.
 //!
 //! When Ann verifies Ben, any of her conversations may turn out to have an unapproved device of
-//! his. When she resets her identity, each needs a commit. Their keys are not in memory, and there
-//! may be thousands. So the keyring starts a *review*, and the driver feeds it the conversations one
-//! by one. The position is stored, so a review continues after a restart.
+//! his. When she resets her identity, each conversation needs a commit. The keys of these
+//! conversations are not in memory, and there may be thousands of them. So the keyring starts a
+//! *review*, and the driver passes it the conversations one by one. The review's position is
+//! stored, so it continues after a restart.
 //!
 //! Security does not depend on how far a review has got: a conversation's devices are also checked
-//! whenever it is used.
+//! whenever the conversation is used.
 
 use chat::ConversationId;
 use serde::{Deserialize, Serialize};
@@ -14,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use crate::Keyring;
 
 const REVIEW_ENTRY: &str = "review";
-/// A review that makes commits waits while this many conversations have work in progress, because
-/// each of them stays in memory.
+/// A review that makes commits pauses while this many conversations have key work in progress. This
+/// bounds memory use, because such conversations cannot be evicted.
 const BUSY_CONVERSATIONS_MAX: usize = 8;
 
 /// A review in progress.
@@ -48,15 +49,18 @@ impl Keyring {
         self.store_review(Review { after: None, commits: true });
     }
 
-    /// Returns the review that can take a step now. The driver then looks up the next conversation
-    /// that has stored secrets, in a fixed order of its choice, and calls [`Keyring::review`]. It may
-    /// skip those that it knows to be unaffected.
+    /// Returns the review in progress, if it can visit another conversation now.
+    ///
+    /// The driver then looks up the next conversation that has stored secrets, in a fixed order of
+    /// its choice, and calls [`Keyring::review`]. The driver may skip conversations that it knows
+    /// to be unaffected.
     pub fn due_review(&self) -> Option<Review> {
         let busy = || self.pending_work.values().filter(|work| !work.given_up).count();
         self.stored_review().filter(|review| !review.commits || busy() < BUSY_CONVERSATIONS_MAX)
     }
 
-    /// Visits the next conversation. `None` says that there is none, and ends the review.
+    /// Visits the conversation `next`. Pass `None` if no conversation is left, which ends the
+    /// review.
     pub fn review(&mut self, next: Option<ConversationId>) {
         let Some(review) = self.stored_review() else { return };
         let Some(id) = next else { return self.device.key_store.remove_entry(REVIEW_ENTRY) };
@@ -64,7 +68,9 @@ impl Keyring {
         if self.is_encrypted(id) != Some(true) {
             return;
         }
-        // Loading may have discarded the keys of an earlier sign-in, which must leave the store too.
+        // Loading the group may have discarded the keys of an earlier sign-in from memory. Access
+        // the group mutably, which marks it as changed, so that those keys are deleted from the
+        // store too.
         self.groups.get_mut(id);
         self.check_leaves(id);
         if review.commits && self.has_keys(id) {

@@ -1,10 +1,12 @@
 //! The end-to-end encryption status of a received message.
 //!
-//! A decrypted message has its plaintext in the body like any other; [`EncryptionStatus::of`] tells
-//! them apart. The status is encoded in the body's `sealed` field, which no longer holds ciphertext
-//! after processing: it names the signer of a decrypted message, and one byte gives the reason for a
-//! failure. A processed handshake lists the devices that it added in the body's `custom` field.
-//! [`sanitize_frame`] prevents a node from forging any of these.
+//! A decrypted message has its plaintext in the body, like a message that was never encrypted.
+//! [`EncryptionStatus::of`] distinguishes the two.
+//!
+//! The status is encoded in the body's `sealed` field, which no longer holds ciphertext after
+//! processing. For a decrypted message, the field names the signer. For a failure, it holds one
+//! byte that gives the reason. A processed handshake lists the devices that it added in the body's
+//! `custom` field. [`sanitize_frame`] prevents a node from forging any of these.
 
 use bytes::Bytes;
 use chat::{DeviceId, UserId};
@@ -15,24 +17,27 @@ use serde::{Deserialize, Serialize};
 /// Whether a message was end-to-end encrypted, and whether this device could decrypt it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EncryptionStatus {
-    /// Not end-to-end encrypted, so the cluster can read it. In an encrypted conversation, the
-    /// message predates the encryption.
+    /// The message is not end-to-end encrypted, so the cluster can read it. If the conversation is
+    /// encrypted, the message was sent before encryption began.
     Plaintext,
-    /// Encrypted for the members by the device named as its sender, and decrypted here. The body
-    /// holds the plaintext.
+    /// The device named as the sender encrypted the message for the members, and this device
+    /// decrypted it. The body holds the plaintext.
     Decrypted,
     /// An MLS handshake, which changes the conversation's keys. It has no content to display, apart
     /// from its [new devices](NewDevice::announced_by).
     Handshake,
-    /// An encrypted edit of an earlier message, or a reaction to it. The client applies it to that
-    /// message, so it must not be displayed or counted as unread.
+    /// An encrypted edit of an earlier message, or a reaction to one. The client applies the edit
+    /// or reaction to the earlier message. The relation itself must not be displayed or counted as
+    /// unread.
     Relation,
     /// This device cannot show the message, for the given reason. The body is empty.
     Unreadable(UnreadableReason),
 }
 
-/// Why this device cannot read a message. Except for [`NotAttempted`](Self::NotAttempted), the
-/// reason is permanent, unless the key backup has the message.
+/// Why this device cannot read a message.
+///
+/// With the reason [`NotAttempted`](Self::NotAttempted), the message may become readable later.
+/// With any other reason it stays unreadable, unless the key backup has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnreadableReason {
     /// The message was sent before this device joined the MLS group.
@@ -56,7 +61,8 @@ pub enum UnreadableReason {
 /// A device that has joined an encrypted conversation and can read its later messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewDevice {
-    /// The user that the device claims to belong to. Only verifying that user proves it.
+    /// The user that the device claims to belong to. The claim is only proven by verifying that
+    /// user.
     pub user: UserId,
     /// The device.
     pub device: DeviceId,
@@ -106,14 +112,19 @@ impl EncryptionStatus {
     }
 
     /// Whether the message claims to be from a verified contact or from this user, but was written
-    /// by a device that they are not known to have approved. A node can create such a device, so
-    /// **do not treat the message as theirs.**
+    /// by a device that the claimed sender is not known to have approved.
+    ///
+    /// A node can create such a device, so **do not treat the message as coming from the claimed
+    /// sender.**
     pub fn is_from_unapproved_device(message: &frames::Message) -> bool {
         EncryptionStatus::signer(message).is_some_and(|it| it.check() == SignerCheck::Unapproved)
     }
 
     /// Whether the message is an edit or a reaction, which must not be displayed or counted as
-    /// unread. If this device lacks its keys, only the sender's `silent` flag says so.
+    /// unread.
+    ///
+    /// If this device lacks the keys for the message, the sender's `silent` flag is the only
+    /// indication.
     pub fn is_edit_or_reaction(message: &frames::Message) -> bool {
         let sealed = message.body.as_ref().and_then(|body| body.sealed.as_ref());
         match EncryptionStatus::of(message) {
@@ -134,7 +145,7 @@ pub fn is_deleted(message: &frames::Message) -> bool {
 }
 
 /// Whether the message is a handshake that the user must see, because it added devices or was
-/// invalid. Only this device can mark one so.
+/// invalid. These marks are set locally by this device, so a node cannot forge them.
 pub fn is_notice(message: &frames::Message) -> bool {
     EncryptionStatus::of(message)
         == EncryptionStatus::Unreadable(UnreadableReason::InvalidHandshake)
@@ -161,11 +172,14 @@ pub fn unreadable_body(epoch: u64, reason: UnreadableReason) -> frames::MessageB
     )
 }
 
-/// Validates a decrypted body. Encrypted content nested inside it is ignored, and so is the system
-/// flag, which the cluster could not check.
+/// Validates a decrypted body.
+///
+/// Encrypted content nested inside the body is ignored. So is the flag that marks a system message,
+/// because the cluster could not check that flag inside a ciphertext.
 pub fn validate_plaintext(body: frames::MessageBody) -> Option<frames::MessageBody> {
     let mut body = frames::MessageBody { sealed: None, system: false, ..body };
-    // The cluster cannot count inside a ciphertext.
+    // The cluster cannot enforce this limit, because it cannot count the attachments inside a
+    // ciphertext.
     body.attachment_uris.truncate(chat::limits::ATTACHMENTS_MAX);
     body.attachments.truncate(chat::limits::ATTACHMENTS_MAX);
     body.mentions.truncate(chat::limits::MENTIONS_MAX);
@@ -219,8 +233,8 @@ pub fn with_silent(mut body: frames::MessageBody, silent: bool) -> frames::Messa
     body
 }
 
-/// Ranks how far this device has processed a message. Of two copies the store retains the body with
-/// the higher rank, so ciphertext from a node never overwrites decrypted content.
+/// Ranks how far this device has processed a message. When the store gets two copies, it retains
+/// the body with the higher rank, so ciphertext from a node never overwrites decrypted content.
 pub fn processing_rank(message: &frames::Message) -> u8 {
     let sealed = message.body.as_ref().and_then(|body| body.sealed.as_ref());
     let processed = Some(Content::Handshake(frames::Handshake::default()));
@@ -235,8 +249,8 @@ pub fn processing_rank(message: &frames::Message) -> u8 {
     }
 }
 
-/// Reduces an encrypted message to its ciphertext and timestamp, and marks one that imitates a
-/// status marker as failing authentication.
+/// Reduces an encrypted message to its ciphertext and timestamp. If the message imitates a status
+/// marker, it is marked as having failed authentication.
 fn sanitize_message(message: &mut frames::Message) {
     let Some(body) = &mut message.body else { return };
     let Some(sealed) = body.sealed.take() else { return };
@@ -254,8 +268,8 @@ fn sanitize_message(message: &mut frames::Message) {
     clear_edits_and_reactions(message);
 }
 
-/// Drops the edits and reactions that a node reports for a message. The cluster accepts none once a
-/// conversation is encrypted.
+/// Drops the edits and reactions that a node reports for a message. They cannot be genuine, because
+/// the cluster accepts no plaintext edits or reactions once a conversation is encrypted.
 pub fn clear_edits_and_reactions(message: &mut frames::Message) {
     if let Some(state) = &mut message.state {
         state.edits = 0;

@@ -72,7 +72,7 @@ fn removed_member_cannot_decrypt_later_messages() {
     world.enqueue(ben, "without her");
     world.run_until_idle();
     assert_eq!(world.texts(anna), ["all of us", "without her"]);
-    // Not even with access to the whole log.
+    // Eve cannot read the new message even if she gets the whole log.
     world.deliver_whole_log(eve);
     assert_eq!(world.texts(eve), ["all of us"]);
     assert!(!world.has_keys(eve));
@@ -80,7 +80,8 @@ fn removed_member_cannot_decrypt_later_messages() {
 
 #[test]
 fn member_who_is_added_again_can_write_before_anybody_else_does() {
-    // With a second removal, the returning device first tries a commit instead of a message.
+    // If `is_rekey_due`, a second member is removed too. The returning device then tries to send a
+    // commit first, instead of a message.
     for is_rekey_due in [false, true] {
         let names = ["anna", "ben", "cara"];
         let mut world = Simulation::group(&names);
@@ -91,7 +92,8 @@ fn member_who_is_added_again_can_write_before_anybody_else_does() {
         world.enqueue(anna, "without him");
         world.run_until_idle();
         world.add_member("ben", None);
-        // He forgets that he had to check his epoch, so only a refusal can tell him.
+        // The crash makes ben forget that he must check his epoch. Only a refusal can now tell him
+        // that his keys are old.
         world.crash(ben);
         if is_rekey_due {
             world.remove_member("cara");
@@ -122,7 +124,8 @@ fn member_who_is_added_again_joins_without_a_message_to_send() {
 
 #[test]
 fn member_who_is_added_again_does_not_take_a_missed_handshake_for_their_own() {
-    // The first entry that ben is sent after his return is a handshake, or else a message.
+    // Test both cases for the first entry that ben is sent after his return: a handshake, and a
+    // message.
     for is_handshake_first in [true, false] {
         let names = ["anna", "ben"];
         let mut world = Simulation::group(&names);
@@ -206,7 +209,8 @@ fn member_who_is_added_during_a_commit_gets_a_welcome() {
 
 #[test]
 fn remaining_devices_read_each_other_after_the_first_two_have_left() {
-    // The left half of the tree is then blank, and so is its root until the next commit.
+    // After anna and ben have left, the left half of the MLS tree is blank. The tree's root is also
+    // blank until the next commit.
     let names = ["anna", "ben", "cara", "dora"];
     let mut world = Simulation::group(&names);
     let [anna, _, cara, dora] = names.map(|name| world.add_device(name));
@@ -240,7 +244,8 @@ fn absent_device_follows_a_commit_whose_key_package_has_expired_since() {
     let (mut world, [anna, ben, cara]) = group_that_lacks_cara();
     let lifetime = device::lifetime_until(entropy::unix_time_seconds() - 1);
     world.with_keys(cara, |keys, _| keys.device.create_package(lifetime)).expect("created");
-    // Anna skips her check of the age, as if she had made the commit in time.
+    // Anna skips checking the key package's age, as if she had made the commit before the package
+    // expired.
     world.commit_unpublished_device(anna, cara);
     assert!(world.send_next(anna));
     world.force_send(anna, "after the commit");
@@ -254,7 +259,8 @@ fn absent_device_follows_a_commit_whose_key_package_has_expired_since() {
 #[expect(clippy::disallowed_methods, reason = "OpenMLS reads the real clock")]
 fn key_package_of_version_0_2_whose_lifetime_has_ended_blames_nobody() {
     let (mut world, [anna, ben, cara]) = group_that_lacks_cara();
-    // OpenMLS compares the lifetime with the real clock, both for anna and for ben.
+    // OpenMLS compares a key package's lifetime with the real clock, on both anna's and ben's
+    // device. So the package must really expire between anna's commit and its delivery to ben.
     let end = entropy::unix_time_seconds() + 4;
     let lifetime = openmls::prelude::Lifetime::init(1, end);
     world.with_keys(cara, |keys, _| keys.device.create_package(lifetime)).expect("created");
@@ -472,8 +478,8 @@ fn flip_last_bit(bytes: &mut [u8]) {
     *bytes.last_mut().expect("not empty") ^= 1;
 }
 
-/// Ways to make a handshake invalid. The last byte of a commit is in its membership tag, and that
-/// of a GroupInfo in its signature.
+/// Ways to make a handshake invalid. Flipping the last bit of a commit corrupts its membership tag,
+/// and flipping the last bit of a GroupInfo corrupts its signature.
 const TAMPERINGS: [Tampering; 6] = [
     |handshake, _| (handshake.commit, handshake.group_info) = (vec![1], vec![1]),
     |handshake, _| flip_last_bit(&mut handshake.commit),
@@ -496,7 +502,8 @@ fn invalid_handshake_is_blamed_and_group_resets_without_message_loss() {
         for _ in 0..2 {
             world.rekey(mallory);
             world.send_tampered(mallory, tampering);
-            // Anna has not received the handshake, and encrypts for the broken group.
+            // Anna has not received the invalid handshake yet, so she encrypts for the group that
+            // it has broken.
             world.enqueue(anna, "in flight");
             assert!(world.send_next(anna));
             assert!(world.deliver_next(ben));

@@ -1,8 +1,10 @@
-//! Whom this device trusts: its user's identity, the verified identities of contacts, the devices
-//! that those identities have signed, and the warnings about devices that they have not.
+//! Stores whom this device trusts.
 //!
-//! All of it belongs to users and is stored among the device's secrets, so nothing that a node does
-//! to a conversation's history changes it.
+//! That includes its user's identity, the verified identities of contacts, the devices that those
+//! identities have signed, and the warnings about devices that they have not signed.
+//!
+//! All of this is kept per user, not per conversation, and is stored among the device's secrets. So
+//! nothing that a node does to a conversation's history changes it.
 //!
 //! `docs/design/encryption.md` explains encryption and verification with an example.
 
@@ -26,9 +28,11 @@ use crate::{ApprovalCode, IdentityError, NewDevice, entropy};
 use crate::{KeysError, digests};
 
 const TRUST_ENTRY: &str = "trust";
-/// Signed devices that are remembered for each user. A leaf outlasts its key package.
+/// The maximum number of signed devices that are remembered for each user. They must be remembered
+/// because a device's leaf stays in a group after its key package, which carries the signature, is
+/// gone.
 const SIGNED_DEVICES_MAX: usize = 64;
-/// Warnings that are kept for each user.
+/// The maximum number of warnings that are kept for each user.
 const WARNINGS_MAX: usize = 16;
 
 /// Whether this device holds its user's current identity.
@@ -36,18 +40,22 @@ const WARNINGS_MAX: usize = 16;
 pub enum IdentityStatus {
     /// The device can show safety numbers, verify contacts and approve other devices.
     Approved,
-    /// The device has no identity. Show the code, for the user to type on an approved device.
+    /// The device does not hold the user's identity key. Show the code, so that the user can type
+    /// it on an approved device.
     Unapproved(ApprovalCode),
-    /// Another device has reset the identity, or a node claims so. This one needs approval again.
+    /// Another device has reset the user's identity, or a node claims so. This device needs
+    /// approval again.
     Superseded(ApprovalCode),
 }
 
-/// A verification or its removal. Of two versions, the greater one counts.
+/// One version of a contact's state: a verification or its removal. When two versions are merged,
+/// the greater one wins.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct ContactVersion {
     /// Unix time in milliseconds.
     changed_at: u64,
-    /// The identity key. Empty if the verification was removed, or is of version 0.1.
+    /// The contact's identity key. Empty if the verification was removed, or was made by version
+    /// 0.1.
     key: Vec<u8>,
     is_outdated: bool,
 }
@@ -58,7 +66,8 @@ struct Contact {
     is_uploaded: bool,
 }
 
-/// The user's identity, encrypted for the device that publishes `approval_id`.
+/// The user's identity key, encrypted for a newly approved device. That device is the one that
+/// publishes `approval_id`.
 #[derive(Serialize, Deserialize)]
 struct Grant {
     approval_id: String,
@@ -86,7 +95,8 @@ struct StoredTrust {
 pub struct TrustStore {
     user: UserId,
     stored: StoredTrust,
-    /// A verification or the user's identity has changed, which may pause or resume any conversation.
+    /// Whether all conversations must be checked again. Set when a verification or the user's
+    /// identity changes, because that may pause or resume sending in any conversation.
     needs_review: bool,
     /// The verified contacts, by the id of the direct conversation with each.
     peers: BTreeMap<ConversationId, UserId>,
@@ -120,11 +130,12 @@ impl TrustStore {
             saved_revision: 0,
         };
         if trust.stored.approval_seed.is_none() {
-            // The code alone opens a grant of version 0.2, so none may stay published.
+            // A grant of version 0.2 can be decrypted with the approval code alone, so no such
+            // grant may stay published.
             trust.stored.grants.clear();
             trust.renew_approval_secrets();
         }
-        // Version 0.1 let users verify themselves.
+        // Version 0.1 let users verify themselves. Remove such a verification.
         trust.stored.contacts.remove(&trust.user);
         let verified = trust.stored.contacts.keys().filter(|user| trust.has_verification(user));
         let peers = verified.map(|user| (ConversationId::direct(&trust.user, user), user.clone()));
@@ -188,7 +199,8 @@ impl TrustStore {
         self.stored.identity.is_some()
     }
 
-    /// Returns the identity, unless a later one is published.
+    /// Returns the user's identity that this device holds. Fails if it holds none, or if a later
+    /// identity has been published.
     fn approved_identity(&self) -> Result<&OwnIdentity, IdentityError> {
         let is_current = |own: &&OwnIdentity| Some(&own.public) >= self.published();
         self.stored.identity.as_ref().filter(is_current).ok_or(IdentityError::NotApproved)
@@ -220,12 +232,14 @@ impl TrustStore {
         let stored = self.stored_mut();
         stored.identity = Some(identity);
         stored.is_identity_uploaded = false;
-        // With the old code, a node could replay a grant and so bring an old identity back.
+        // Replace the approval code. If the old code stayed valid, a node could replay a grant and
+        // so bring an old identity back.
         self.renew_approval_secrets();
         self.needs_review = true;
     }
 
-    /// Creates an identity that is later than all that this device knows. `now_ms` is Unix time.
+    /// Replaces the user's identity with a new one, which is dated later than every identity that
+    /// this device knows of. `now_ms` is Unix time.
     ///
     /// # Errors
     /// [`IdentityError::ResetBlocked`].
@@ -239,7 +253,8 @@ impl TrustStore {
         Ok(())
     }
 
-    /// Adds a grant for the device in `own_devices` that shows `code`.
+    /// Approves the device in `own_devices` that displays `code`, by adding a grant: the user's
+    /// identity key, encrypted for that device.
     ///
     /// # Errors
     /// [`IdentityError::NotApproved`], [`IdentityError::WrongCode`] or
@@ -263,7 +278,7 @@ impl TrustStore {
         Ok(())
     }
 
-    /// Learns from a list that was just read.
+    /// Updates the store from a user's device list that was just fetched.
     pub(crate) fn observe(&mut self, list: &DeviceList) {
         if list.user == self.user {
             self.observe_own(list);
@@ -273,7 +288,8 @@ impl TrustStore {
             && let Some(contact) = self.stored.contacts.get_mut(&list.user)
             && !contact.version.is_outdated
         {
-            // The time stays, so that a later verification on another device still counts.
+            // Leave `changed_at` as it is, so that a later verification on another device still
+            // takes precedence.
             contact.version.is_outdated = true;
             contact.is_uploaded = false;
             self.revision += 1;
@@ -364,12 +380,13 @@ impl TrustStore {
         !self.stored.contacts.is_empty()
     }
 
-    /// Returns the verified contact with whom `id` is the direct conversation.
+    /// If `id` is the direct conversation with a verified contact, returns that contact.
     pub(crate) fn peer(&self, id: ConversationId) -> Option<&UserId> {
         self.peers.get(&id)
     }
 
-    /// Returns the safety number of the stored identity and the current one in a contact's list.
+    /// Returns the safety number that is computed from this user's stored identity and the current
+    /// identity in a contact's device list.
     ///
     /// # Errors
     /// [`IdentityError::OwnUser`], [`IdentityError::NotApproved`] or [`IdentityError::NoIdentity`].
@@ -383,7 +400,8 @@ impl TrustStore {
         Ok(digests::safety_number(&BTreeMap::from(keys)))
     }
 
-    /// Verifies the contact's current identity, if `number` has the digits of its safety number.
+    /// Marks the contact's current identity as verified, provided that the digits in `number` match
+    /// the safety number.
     pub(crate) fn verify(
         &mut self,
         contact: &DeviceList,
@@ -408,7 +426,8 @@ impl TrustStore {
     }
 
     fn change_contact(&mut self, user: &UserId, key: Vec<u8>, now_ms: u64) {
-        // The new version must be the later one even if this device's clock is behind.
+        // The new version must have a later timestamp than the old one, even if this device's clock
+        // is behind, so that it wins when versions are merged.
         let old = self.stored.contacts.get(user);
         let earliest = old.map_or(0, |old| old.version.changed_at.saturating_add(1));
         let version = ContactVersion { changed_at: now_ms.max(earliest), key, is_outdated: false };
@@ -433,7 +452,8 @@ impl TrustStore {
 
     /// Records an unapproved device. Returns whether that changed the warnings.
     pub(crate) fn warn(&mut self, user: &UserId, leaf: DeviceKey) -> bool {
-        // A verification of version 0.1 has no identity that could have approved anything.
+        // Do not warn about a contact without a trusted identity key. A verification made by
+        // version 0.1 has no such key, so none of the contact's devices could count as approved.
         if *user != self.user && self.trusted_key(user).is_none() {
             return false;
         }
@@ -441,8 +461,10 @@ impl TrustStore {
         if warnings.contains(&leaf) {
             return false;
         }
-        // At the limit, a warning that no approval can end stands for all further devices.
-        // Otherwise a node could hide its device behind approved ones that it reveals later.
+        // When the limit is reached, the last warning represents all further devices. It has an
+        // empty key, so no approval can end it. Otherwise a node could fill the list with devices
+        // whose approvals it reveals only later, and its own device would be left without a
+        // warning.
         match warnings.get_mut(WARNINGS_MAX - 1) {
             None => warnings.push(leaf),
             Some(last) if last.key.is_empty() => return false,
@@ -464,7 +486,8 @@ impl TrustStore {
         all.collect()
     }
 
-    /// Ends the warnings about `user`. A device that still pauses a conversation is recorded again.
+    /// Removes the warnings about `user`. If one of the user's devices still pauses a conversation,
+    /// a new warning about it is recorded later.
     pub fn dismiss_warnings(&mut self, user: &UserId) {
         self.stored_mut().warnings.remove(user);
     }
@@ -486,8 +509,10 @@ impl TrustStore {
         own.chain(contacts).collect()
     }
 
-    /// Takes note of what the key backup has for `user`, and adopts it unless it is older. Warnings
-    /// stay, because a node chooses when this device sees the entry.
+    /// Records what the key backup has for `user`, and adopts that version unless it is older than
+    /// the local one.
+    ///
+    /// Existing warnings are kept, because a node controls when this device sees the entry.
     pub fn merge_entry(&mut self, user: &UserId, entry: &BackedUpIdentity) {
         if *user == self.user {
             return self.merge_own_entry(entry);
@@ -531,7 +556,8 @@ impl TrustStore {
         true
     }
 
-    /// Notes that the device uses another key backup now, which has none of the identities.
+    /// Notes that the device now uses a different key backup, which contains none of the
+    /// identities. They must all be uploaded again.
     pub fn reset_uploads(&mut self) {
         let stored = self.stored_mut();
         stored.is_identity_uploaded = false;

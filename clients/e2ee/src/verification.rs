@@ -13,18 +13,18 @@ use crate::cross_signing::{DeviceKey, DeviceList};
 use crate::{DeviceIdentity, KeyRequest, KeyResponse, Keyring, TrustStore};
 use crate::{IdentityError, NewDevice};
 
-/// What the user's verification of a contact says about that contact in a conversation.
+/// A contact's verification state in one conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verification {
-    /// The contact is not verified. New devices are announced, but pause nothing.
+    /// The contact is not verified. Their new devices are announced, but do not pause sending.
     Unverified,
     /// The verified identity has approved all of the contact's devices in the conversation.
     Verified,
-    /// The contact has an unapproved device here, which pauses sending, or there is a
-    /// [warning](TrustStore::warnings) about one.
+    /// The contact has an unapproved device in this conversation, which pauses sending, or there is
+    /// a [warning](TrustStore::warnings) about such a device.
     UnapprovedDevice,
-    /// The contact has another identity now, or was verified with version 0.1. Sending is paused
-    /// until the user verifies them again or removes the verification.
+    /// The contact's identity has changed since it was verified, or was verified with version 0.1.
+    /// Sending is paused until the user verifies the contact again or removes the verification.
     Changed,
 }
 
@@ -33,7 +33,7 @@ pub enum Verification {
 pub struct MemberVerification {
     /// The user.
     pub user: UserId,
-    /// What the verification of that user says about them here.
+    /// That user's verification state in this conversation.
     pub state: Verification,
     /// Their devices in the MLS group.
     pub devices: Vec<DeviceId>,
@@ -45,7 +45,8 @@ impl Keyring {
         &self.trust
     }
 
-    /// Runs `change`, and replaces the key package if it has to say something else now.
+    /// Runs `change` on the trust store, and replaces the key package if its cross-signing
+    /// extension has changed as a result.
     pub fn change_trust<T>(&mut self, change: impl FnOnce(&mut TrustStore) -> T) -> T {
         let revision = self.trust.revision();
         let own_user = &self.device.identity().user;
@@ -55,7 +56,8 @@ impl Keyring {
             old_key.is_some_and(|old| self.trust.trusted_key(own_user) != Some(&old));
         if self.trust.revision() != revision {
             self.has_trust_changed = true;
-            // If this fails, the old package stays published until it is renewed for its age.
+            // If this fails, the old key package stays published until it is old enough for its
+            // regular renewal.
             let _ = self.device.set_cross_signing(self.trust.extension(&self.device));
         }
         if self.trust.take_needs_review() {
@@ -69,8 +71,8 @@ impl Keyring {
         result
     }
 
-    /// Schedules a commit in every group once a replaced identity is published. The handshake makes
-    /// contacts read it, and removes the devices that the user has signed out.
+    /// Schedules a commit in every group once the user's new identity is published. The handshake
+    /// makes contacts look up that identity, and removes the devices that the user has signed out.
     pub(crate) fn announce_identity(&mut self) {
         if self.is_package_published() == Some(true)
             && std::mem::take(&mut self.is_identity_unannounced)
@@ -79,22 +81,28 @@ impl Keyring {
         }
     }
 
-    /// Learns from a list that the application has just had read.
+    /// Updates the trust store from a device list that was just fetched at the application's
+    /// request.
     pub fn observe_devices(&mut self, list: &DeviceList) {
         self.lookups.on_overtaken(&list.user);
         self.change_trust(|trust| trust.observe(list));
     }
 
-    /// Returns the warnings, if the state of verification may have changed since the last call.
+    /// If any verification state may have changed since the last call, returns the current
+    /// warnings. Otherwise returns `None`.
     pub fn take_trust_change(&mut self) -> Option<Vec<NewDevice>> {
-        // Most new devices turn out to be approved, so a warning waits for its lookup.
+        // Most new devices turn out to be approved, so a warning is not announced until its user
+        // has been looked up.
         let has_changed =
             self.newly_warned.is_empty() && std::mem::take(&mut self.has_trust_changed);
         (has_changed && self.trust.has_contacts()).then(|| self.trust.warnings())
     }
 
-    /// Returns the verified contacts of an encrypted conversation and the own user, each with their
-    /// unapproved leaves. Empty if it has no verified contact.
+    /// Returns the users whose devices must be approved in an encrypted conversation, each with
+    /// their unapproved leaves.
+    ///
+    /// These are the conversation's verified contacts and this device's own user. The result is
+    /// empty if the conversation has no verified contact.
     fn checked_users(&self, id: ConversationId) -> BTreeMap<UserId, Vec<DeviceKey>> {
         if !self.trust.has_verified_contacts() || self.is_encrypted(id) != Some(true) {
             return BTreeMap::new();
@@ -123,22 +131,24 @@ impl Keyring {
         leaf.key == self.device.public_key() || self.trust.is_signed(user, leaf)
     }
 
-    /// Returns the users because of whom nothing may be encrypted in the conversation.
+    /// Returns the users who cause sending to be paused. Nothing may be encrypted in the
+    /// conversation while there is such a user.
     pub fn paused_by(&self, id: ConversationId) -> Vec<UserId> {
         let mut users = self.checked_users(id);
         users.retain(|user, unapproved| !unapproved.is_empty() || self.trust.is_outdated(user));
         users.into_keys().collect()
     }
 
-    /// Like [`Keyring::paused_by`], but without the moment that it takes to look up a new device.
+    /// Like [`Keyring::paused_by`], but ignores the brief pause while a new device is being looked
+    /// up.
     pub fn lastingly_paused_by(&self, id: ConversationId) -> Vec<UserId> {
         let mut users = self.paused_by(id);
         users.retain(|it| self.trust.is_outdated(it) || self.lookups.is_pause_confirmed(it, id));
         users
     }
 
-    /// Returns the other users who have a device in the conversation's MLS group or are verified
-    /// members, ordered by id.
+    /// Returns the verification state of the conversation's other users, ordered by id. It covers
+    /// the users who have a device in the MLS group, and the members who are verified.
     pub fn verifications(&self, id: ConversationId) -> Vec<MemberVerification> {
         let checked = self.checked_users(id).into_keys();
         let mut members: BTreeMap<_, _> = checked.map(|user| (user, Vec::new())).collect();
@@ -155,9 +165,11 @@ impl Keyring {
         members.into_iter().map(describe).collect()
     }
 
-    /// Returns the warnings about the conversation's verified contacts and, if it has any, about
-    /// the own user. A conversation that has one must not be shown as verified. A warning stays
-    /// when its user leaves, because a node can remove any member.
+    /// Returns the warnings about the conversation's verified contacts. If the conversation has
+    /// such contacts, the warnings about this device's own user are included.
+    ///
+    /// A conversation with a warning must not be shown as verified. A warning stays when its user
+    /// leaves the conversation, because a node could otherwise hide it by removing that user.
     pub fn warnings_in(&self, id: ConversationId) -> Vec<NewDevice> {
         let users = self.checked_users(id);
         let mut warnings = self.trust.warnings();
@@ -166,7 +178,8 @@ impl Keyring {
         warnings
     }
 
-    /// Ties the conversation's warnings to it. Call it before its members or leaves change.
+    /// Records in the conversation's metadata which of its users have warnings. Call this before
+    /// the conversation's members or leaves change.
     pub(crate) fn remember_warnings(&mut self, id: ConversationId) {
         if self.trust.warnings().is_empty() {
             return;
@@ -200,7 +213,8 @@ impl Keyring {
         }
     }
 
-    /// Notes a message or handshake in the conversation, which makes lookups due sooner.
+    /// Notes that the conversation has had a message or handshake. Such activity brings forward the
+    /// next lookups of its users' key packages.
     pub fn note_activity(&mut self, id: ConversationId) {
         if self.trust.has_verified_contacts() {
             self.active.insert(id);
@@ -220,8 +234,10 @@ impl Keyring {
         self.change_trust(|trust| trust.verify(contact, number, now_ms))
     }
 
-    /// Returns the signer of a message, and records a warning if it is unapproved. It need not be in
-    /// the current tree: the message may be of a past epoch or a retired group.
+    /// Returns the signer of a message, and records a warning if that device is unapproved.
+    ///
+    /// The signer need not be in the current MLS tree, because the message may be from a past epoch
+    /// or a retired group.
     pub(crate) fn check_sender(
         &mut self,
         id: ConversationId,
@@ -242,10 +258,12 @@ impl Keyring {
         frames::Signer { device: leaf.device.0, key: leaf.key.into(), check: check.into() }
     }
 
-    /// Whether a message of `user` is marked unless its device is approved.
+    /// Whether messages from `user` must come from an approved device. If so, a message from any
+    /// other device is marked as unapproved.
     ///
-    /// For the own user, that does not depend on the conversation's members. A node could remove
-    /// the verified ones, write in the user's name, and add them again.
+    /// For this device's own user, the answer does not depend on whether the conversation has
+    /// verified members. Otherwise a node could remove the verified members, write in the user's
+    /// name, and add the members again.
     fn needs_approval(&self, user: &UserId) -> bool {
         if *user == self.device.identity().user {
             self.trust.has_verified_contacts()
@@ -254,12 +272,13 @@ impl Keyring {
         }
     }
 
-    /// Brings the check of a message's signer up to date with what this device knows now.
+    /// Updates the approval status of a message's signer, using what this device knows now.
     ///
-    /// Ben's new phone may write before Ann has looked it up: that message loses its mark once she
-    /// has. And a message from before she verified him gains one if its device is not known to be
-    /// approved. A message that was approved when it arrived stays so, because Ben may have signed
-    /// that device out long ago.
+    /// Suppose that Ben's new phone writes before Ann's device has looked the phone up. That
+    /// message is marked as unapproved, and loses the mark after her lookup. Conversely, a message
+    /// from before she verified Ben gets the mark if its device is not known to be approved. A
+    /// message that was approved when it arrived stays approved, because Ben may have signed that
+    /// device out long ago.
     pub fn recheck_signer(&self, sender: &str, signer: &mut frames::Signer) {
         let Ok(user) = UserId::parse(sender) else { return };
         let leaf = DeviceKey { device: DeviceId(signer.device), key: signer.key.to_vec() };
@@ -285,8 +304,10 @@ impl Keyring {
         }
     }
 
-    /// Records the conversation's unapproved leaves, and schedules lookups of their users. Returns
-    /// all users about whom a lookup could tell something: it cannot renew an outdated verification.
+    /// Records the conversation's unapproved leaves, and schedules lookups of their users.
+    ///
+    /// Returns all users for whom a lookup could be useful. Users with an outdated verification are
+    /// left out, because a lookup cannot make their verification valid again.
     pub(crate) fn check_leaves(&mut self, id: ConversationId) -> Vec<UserId> {
         let mut users = Vec::new();
         for (user, unapproved) in self.checked_users(id) {
@@ -296,10 +317,12 @@ impl Keyring {
             if self.trust.is_outdated(&user) {
                 continue;
             }
-            // A user who has left the chat group cannot send there, so no lookup would help.
+            // If this device's user has left the chat group, it cannot send there, so no lookup
+            // would help.
             if is_paused && !self.groups.get(id).has_left(&self.device) {
                 if !self.lookups.is_paused(id) {
-                    // The pause is stored as unfinished work.
+                    // Access the group mutably, which marks it as changed. The pause is then stored
+                    // as unfinished work.
                     self.groups.get_mut(id);
                 }
                 self.lookups.on_paused(&user, id);
@@ -363,8 +386,10 @@ impl Keyring {
         self.lookups.finish(now, user, paused, *response == KeyResponse::Unavailable);
     }
 
-    /// Returns whether the cluster has accepted the newest key package. `None` until it has
-    /// answered, and while a device without an identity has yet to look for one.
+    /// Returns whether the cluster has accepted the newest key package.
+    ///
+    /// Returns `None` until the cluster has answered. Also returns `None` while the device has no
+    /// identity and has not finished the lookup of its own user, which searches for one.
     pub fn is_package_published(&self) -> Option<bool> {
         let package = self.device.key_package()?;
         if !self.trust.has_identity() && !self.lookups.has_finished(&self.device.identity().user) {

@@ -42,7 +42,7 @@ const OBJECTS: [&str; 14] = [
 fn main() -> Result<(), Box<dyn Error>> {
     let client = Path::new("../rust/src");
     println!("cargo:rerun-if-changed={}", client.display());
-    // The second file has `ConversationFilter`.
+    // `conversation_list.rs` is included because it defines `ConversationFilter`.
     let mut files = vec![client.join("messenger.rs"), client.join("conversation_list.rs")];
     for entry in std::fs::read_dir(client.join("messenger"))? {
         files.push(entry?.path());

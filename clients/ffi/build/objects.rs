@@ -12,10 +12,12 @@ use crate::{docs, is_object, is_public, text_of};
 /// The methods that take a callback, which `src/callbacks.rs` wraps.
 const WRITTEN_BY_HAND: [&str; 2] = ["consume", "download"];
 
-/// The optional parameters that a caller may leave out. Python needs each to be its method's last.
+/// The names of the optional parameters that a caller may leave out. Python requires such a
+/// parameter to be the last one of its method.
 const DEFAULTS_TO_NONE: [&str; 3] = ["after", "within", "ttl_seconds"];
 
-/// The methods that may wait for long. They get a further argument, a `Cancellation`.
+/// The methods that may wait for a long time. Their wrappers take an extra argument, a
+/// `Cancellation`.
 const CANCELLABLE: [&str; 8] = [
     "enable",
     "finish",
@@ -27,7 +29,8 @@ const CANCELLABLE: [&str; 8] = [
     "wait_until_sent",
 ];
 
-/// UniFFI has no generic types, so `src/subscriptions.rs` has a wrapper for each of these.
+/// Maps each generic subscription type to the name of its wrapper in `src/subscriptions.rs`. The
+/// wrappers are needed because UniFFI has no generic types.
 const SUBSCRIPTIONS: [(&str, &str); 7] = [
     ("Subscription<TimelineItem,TimelineStatus>", "TimelineSubscription"),
     ("Subscription<TimelineItem,ThreadStatus>", "ThreadSubscription"),
@@ -80,7 +83,8 @@ fn forward(method: &ImplItemFn) -> TokenStream {
     for input in &method.sig.inputs {
         let FnArg::Typed(input) = input else { continue };
         let syn::Pat::Ident(syn::PatIdent { ident, .. }) = &*input.pat else { continue };
-        // The call outlives its caller's frame, so it owns its arguments.
+        // The call can outlive the caller's stack frame, so the wrapper takes owned arguments
+        // instead of references.
         let (owned, argument) = match &*input.ty {
             Type::Reference(it) if text_of(&it.elem) == "str" => (quote!(String), quote!(&#ident)),
             Type::Reference(syn::TypeReference { elem, .. }) => (quote!(#elem), quote!(&#ident)),

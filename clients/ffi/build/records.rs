@@ -1,4 +1,4 @@
-//! Declares the types that cross the boundary by value.
+//! Declares to UniFFI the types that are passed by value between Rust and the other languages.
 
 use proc_macro2::TokenStream;
 use quote::quote;
@@ -6,8 +6,8 @@ use syn::{Field, ItemEnum, ItemStruct};
 
 use crate::{docs, is_public, text_of};
 
-/// Declares a struct, unless it has a private field. The fields of one that an application fills in
-/// get defaults, so that it can name only those that it needs.
+/// Declares a struct, unless it has a private field. If applications construct the struct, its
+/// fields get defaults, so that they only need to name the fields that they use.
 pub(crate) fn record(item: &ItemStruct) -> TokenStream {
     if !item.fields.iter().all(|field| is_public(&field.vis)) {
         return TokenStream::new();
@@ -17,7 +17,9 @@ pub(crate) fn record(item: &ItemStruct) -> TokenStream {
     });
     let fields = item.fields.iter().map(|field| {
         let default = match text_of(&field.ty).as_str() {
-            // `MessengerOptions` has no `Default`, because it needs a URL, but the rest is optional.
+            // Only a struct that derives `Default` gets field defaults. `MessengerOptions` is the
+            // exception: it has no `Default` because it needs a URL, but its other fields are
+            // optional.
             _ if !derives_default && item.ident != "MessengerOptions" => None,
             "bool" => Some(quote!(false)),
             "String" if derives_default => Some(quote!("")),

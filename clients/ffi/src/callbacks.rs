@@ -1,6 +1,8 @@
-//! The calls that start a messenger or take a closure, which `build/main.rs` cannot generate.
+//! Hand-written wrappers for the calls that start a messenger or take a closure, which
+//! `build/main.rs` cannot generate.
 //!
-//! UniFFI has no closures, so each is an interface here. Each language's package wraps them.
+//! UniFFI has no closures, so each kind of closure is declared here as an interface. Each
+//! language's package wraps these interfaces.
 
 use std::sync::Arc;
 
@@ -15,9 +17,9 @@ use crate::runtime::{Cancellation, run};
 /// Why one of the application's callbacks has failed.
 #[derive(Debug, uniffi::Error)]
 pub enum CallbackError {
-    /// It may work another time.
+    /// The callback failed, but may succeed if it is tried again.
     Failed { detail: String },
-    /// A call of the client was refused, and would be refused again.
+    /// The callback made a call to the client that was refused. A retry would be refused again.
     Refused { code: String, detail: String },
 }
 
@@ -28,7 +30,8 @@ impl std::fmt::Display for CallbackError {
     }
 }
 
-/// Without this, any other exception of a callback would be a panic.
+/// Treats an unexpected exception in a callback as `Failed`. Without this conversion, the exception
+/// would cause a panic.
 impl From<uniffi::UnexpectedUniFFICallbackError> for CallbackError {
     fn from(error: uniffi::UnexpectedUniFFICallbackError) -> Self {
         CallbackError::Failed { detail: error.reason }
@@ -51,7 +54,8 @@ pub trait MessageHandler: Send + Sync {
     async fn handle(&self, message: Message) -> Result<(), CallbackError>;
 }
 
-/// Follows a download. It is called on one of the library's threads, and must not block.
+/// Receives the progress of a download. The listener is called on one of the library's threads, and
+/// must not block.
 #[uniffi::export(with_foreign)]
 pub trait ProgressListener: Send + Sync {
     /// Both numbers are in bytes.
@@ -101,8 +105,10 @@ impl Messenger {
         run(client::Messenger::restore(options)).await.map(Self)
     }
 
-    /// Calls `handler` for each unread message of another user, until the client stops. If the handler
-    /// fails, it gets the same message again after a pause, unless it has failed with `Refused`.
+    /// Calls `handler` for each unread message from another user, until the client stops.
+    ///
+    /// If the handler fails, it is called with the same message again after a pause, unless it
+    /// failed with `Refused`.
     #[uniffi::method(default(cancellation = None))]
     pub async fn consume_with(
         self: Arc<Self>,
@@ -157,8 +163,10 @@ pub async fn register_account(
     run(async move { client::Messenger::register(options, &user_id, &password).await }).await
 }
 
-/// Returns the message that a push notification is about, decrypted. It only reads the directory, so
-/// another process can call it while the application runs. `token` is needed only with JWTs.
+/// Returns the decrypted message that a push notification is about.
+///
+/// This function only reads the directory, so another process can call it while the application
+/// runs. `token` is needed only if the application authenticates with JWTs.
 #[uniffi::export(default(token = None))]
 pub async fn read_notification(
     options: MessengerOptions,

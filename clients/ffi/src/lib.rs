@@ -17,7 +17,9 @@ mod api {
     use std::sync::Arc;
 
     use synod_client::messenger as client;
-    // A wrapper takes precedence over the type of the same name, and so does the standard `Result`.
+    // This glob import also brings in the types that have wrappers. A wrapper of the same name
+    // takes precedence over the imported type, and the standard `Result` takes precedence over the
+    // client's.
     use synod_client::messenger::*;
 
     use crate::runtime::{self, Cancellation};

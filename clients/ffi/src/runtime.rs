@@ -8,11 +8,12 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// One thread can decrypt or diff while the other serves the connection.
+/// With two threads, one can decrypt messages or compute list diffs while the other serves the
+/// connection.
 const WORKER_THREADS: usize = 2;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The runtime, until [`shut_down`] takes it, and a handle that outlasts it.
+/// The runtime and a handle to it. [`shut_down`] takes the runtime out, but the handle remains.
 static RUNTIME: LazyLock<(Handle, Mutex<Option<Runtime>>)> = LazyLock::new(|| {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(WORKER_THREADS).thread_name("synod").enable_all();
@@ -21,19 +22,23 @@ static RUNTIME: LazyLock<(Handle, Mutex<Option<Runtime>>)> = LazyLock::new(|| {
 });
 
 /// Runs a call on the library's threads, so that it never occupies the thread of a user interface.
-/// Dropping the future cancels the call, which is what a cancelled coroutine or asyncio task does.
+///
+/// Dropping the future cancels the call. The future is dropped when a coroutine or an asyncio task
+/// is cancelled.
 pub(crate) async fn run<T: Send + 'static>(call: impl Future<Output = T> + Send + 'static) -> T {
     match AbortOnDropHandle::new(RUNTIME.0.spawn(Box::pin(call))).await {
         Ok(output) => output,
-        // UniFFI turns it into an exception.
+        // Resume the panic here, so that UniFFI turns it into an exception.
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The process is exiting.
+        // The runtime has been shut down, which means that the process is exiting. Never return.
         Err(_) => std::future::pending().await,
     }
 }
 
-/// Ends the library's threads, for good. Python calls it at exit, because a thread that calls into an
-/// interpreter which is shutting down aborts the process. Applications do not need it.
+/// Stops the library's threads permanently. Applications do not need to call this.
+///
+/// The Python package calls it at exit, because a thread that calls into an interpreter which is
+/// shutting down aborts the process.
 #[uniffi::export]
 pub fn shut_down() {
     let runtime = RUNTIME.1.lock().ok().and_then(|mut runtime| runtime.take());
@@ -42,20 +47,20 @@ pub fn shut_down() {
     }
 }
 
-/// Cancels the calls that it is passed to. Only Swift needs it, where cancelling a task does not reach
-/// the library; see `withCancellation`.
+/// Cancels the calls that it is passed to. Only Swift needs it, because cancelling a Swift task
+/// does not reach the library. See `withCancellation`.
 #[derive(Default, uniffi::Object)]
 pub struct Cancellation(CancellationToken);
 
 #[uniffi::export]
 impl Cancellation {
-    /// Creates one that is not cancelled.
+    /// Creates a `Cancellation` that has not been cancelled yet.
     #[uniffi::constructor]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Makes those calls fail with `Cancelled`.
+    /// Makes the calls that were given this object fail with `Cancelled`.
     pub fn cancel(&self) {
         self.0.cancel();
     }

@@ -1,7 +1,8 @@
-//! A concrete type for each kind of subscription, since UniFFI has no generic ones.
+//! Defines a concrete type for each kind of subscription, since UniFFI has no generic types.
 //!
-//! The other language asks for each update, and is never called back. So a slow listener queues
-//! nothing here, and an update is never lost to a cancelled call.
+//! Code in the other language pulls each update by calling `next`; the library never calls it back.
+//! So no updates queue up here for a slow listener, and an update is never lost when a call is
+//! cancelled.
 
 use synod_client::messenger::{
     ConnectionState, Conversation, Diff, Event, Events, ListStatus, Presence, Subscription,
@@ -28,13 +29,14 @@ macro_rules! subscription {
 
         #[uniffi::export]
         impl $name {
-            /// Waits for the next item. There is none after `cancel`, or once the client has stopped.
+            /// Waits for the next item. Returns no item after `cancel`, or once the client has
+            /// stopped.
             pub async fn next(&self) -> Option<$item> {
                 let next = async { self.source.lock().await.next().await };
                 self.cancelled.run_until_cancelled(next).await?.map(Into::into)
             }
 
-            /// Ends the subscription, and a `next` that is waiting.
+            /// Ends the subscription. A call to `next` that is waiting returns too.
             pub fn cancel(&self) {
                 self.cancelled.cancel();
             }
@@ -45,12 +47,12 @@ macro_rules! subscription {
 /// Defines [`Diff`] for one type of item.
 macro_rules! diff {
     ($name:ident, $item:ty) => {
-        /// One step that turns the list that a listener has into the current one.
+        /// One step in updating the listener's copy of a list to the current list.
         #[derive(uniffi::Enum)]
         pub enum $name {
             /// Replaces the whole list. The first update is always this.
             Reset { items: Vec<$item> },
-            /// Inserts an item, and moves the later ones back.
+            /// Inserts an item at `index`. The indexes of the later items increase by one.
             Insert { index: u32, item: $item },
             /// Replaces an item with a newer version of itself.
             Update { index: u32, item: $item },
@@ -79,7 +81,7 @@ macro_rules! update {
         pub struct $name {
             /// The steps to apply, in order.
             diffs: Vec<$diff>,
-            /// What else there is to show.
+            /// The state to show besides the list's items.
             status: $status,
             /// Whether items are being fetched from the cluster.
             is_loading: bool,

@@ -23,7 +23,7 @@ import { startCluster } from '../../web/tests/browser/support/cluster.mjs'
 import { openApp, passwordOf } from '../../web/tests/browser/support/people.mjs'
 import { until } from '../../web/tests/browser/support/until.mjs'
 
-/** By language, a program and its first arguments. */
+/** For each language, the program to run and its first arguments. */
 const PROGRAMS = Object.entries(JSON.parse(process.env.SYNOD_PROGRAMS))
 /** Three segments of an encrypted file. */
 const FILE = randomBytes(2_500_000)

@@ -75,12 +75,13 @@ impl AdminClient {
         self.rest.fetch_text(&admin_path(path), self.token.as_deref()).await
     }
 
-    /// Sends a POST request and returns the JSON response. The request is retried: repeating an
-    /// admin change either has no effect or is refused.
+    /// Sends a POST request and returns the JSON response. The request is retried, which is safe
+    /// because repeating an admin change either has no effect or is refused.
     ///
     /// # Errors
-    /// [`RestError`] if the request fails. A refusal that follows a lost response is reported as
-    /// [`RestError::Unknown`], because the earlier attempt may have succeeded and caused it.
+    /// [`RestError`] if the request fails. If a response is lost and the retry is refused, the
+    /// error is [`RestError::Unknown`], because the first attempt may have succeeded and caused the
+    /// refusal.
     pub async fn post<T: DeserializeOwned + 'static>(
         &self,
         path: &[&str],
@@ -101,7 +102,8 @@ impl AdminClient {
         self.request(Method::PATCH, admin_path(path), Some(serde_json::json!(body))).await
     }
 
-    /// Like [`AdminClient::get`], with those of the query `parameters` that have a value.
+    /// Like [`AdminClient::get`], but with a query string. `parameters` without a value are left
+    /// out.
     async fn get_with_query<T: DeserializeOwned + 'static>(
         &self,
         path: &[&str],
@@ -129,7 +131,7 @@ impl AdminClient {
     }
 }
 
-/// Encodes those of the query `parameters` that have a value.
+/// Encodes `parameters` as a query string, leaving out those without a value.
 fn query_string(parameters: &[(&str, Option<String>)]) -> String {
     let pairs = parameters
         .iter()

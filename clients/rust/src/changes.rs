@@ -45,12 +45,13 @@ impl Client {
         self.change_message(message, MessageOp::React(reaction.into()), &new_message_id()).await
     }
 
-    /// Applies `op` to a message. It is retried on one node after another, and takes effect once
-    /// for each `change_id` of this device.
+    /// Applies `op` to a message. The request is retried on one node after another, and takes
+    /// effect only once for each `change_id` of this device.
     ///
-    /// In an encrypted conversation, an edit or reaction is a message with the id `change_id`. It
-    /// goes through the outbox, so after [`RestError::Unknown`] the client keeps trying. Its change
-    /// number is 0. If its target is deleted before it is sent, it fails with `message_deleted`.
+    /// In an encrypted conversation, an edit or reaction is sent as a message with the id
+    /// `change_id`. That message goes through the outbox, so the client keeps trying to send it
+    /// even after returning [`RestError::Unknown`]. The returned change number is 0. If the target
+    /// is deleted before the message is sent, the call fails with `message_deleted`.
     ///
     /// # Errors
     /// A [`RestError`], with a code such as `not_allowed` or `message_deleted`. After

@@ -25,7 +25,8 @@ use crate::{
     OutgoingMessage, Recipient, RequestError, RestError, SendError, SendReceipt,
 };
 
-/// How many announcements of commits a listener may lag behind. It then reads everything again.
+/// The number of notifications about store commits that are buffered for a listener. A listener
+/// that falls further behind reads everything again.
 const COMMITS_BUFFERED: usize = 128;
 
 /// Creates a user account.
@@ -79,11 +80,13 @@ pub struct Client {
     pub(crate) commands: mpsc::Sender<Command>,
     credentials: watch::Receiver<Credentials>,
     pub(crate) rest: Option<Arc<RestClient>>,
-    /// Whether the client has a store. If so, a message is still sent after its send timeout.
+    /// Whether the client has a store. If so, the client keeps trying to send a message even after
+    /// its send timeout.
     pub(crate) has_store: bool,
     pub(crate) send_timeout: Duration,
     pub(crate) backup: Arc<crate::key_backup::KeyBackupSignals>,
-    /// Names each conversation whose stored state changes. `None` stands for any conversation.
+    /// Broadcasts the id of each conversation whose stored state changes. `None` means that any
+    /// conversation may have changed.
     pub(crate) commits: broadcast::Sender<Option<ConversationId>>,
 }
 
@@ -184,7 +187,8 @@ impl Client {
         (client, inbox)
     }
 
-    /// Runs `work` in a task of its own, which ends with the client's task at the latest.
+    /// Runs `work` in a separate task. If `work` is still running when the client's background task
+    /// ends, it is cancelled.
     pub(crate) fn spawn_background<F>(&self, work: impl FnOnce(WeakClient) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -227,7 +231,8 @@ impl Client {
     /// that was opened with a password renews its own tokens, and so does a client with a
     /// [`Config::token_callback`].
     pub async fn present_token(&self, access_token: String) {
-        // A client that has stopped has already reported why.
+        // This fails only if the client has stopped. The error can be ignored, because the client
+        // has already reported why it stopped.
         let _ = self.commands.send(Command::PresentToken(access_token)).await;
     }
 
@@ -415,7 +420,7 @@ impl Client {
     }
 
     /// Like [`Client::history`], but does not schedule a download from the key backup. A download
-    /// reads history itself, and must not cause the next one.
+    /// itself reads history, and that read must not trigger another download.
     pub(crate) async fn read_history(
         &self,
         query: HistoryQuery,
@@ -584,8 +589,9 @@ impl Client {
     /// Searches for messages that contain the words of `query`, in one conversation or, if `scope`
     /// is `None`, in all. Returns at most `limit` (up to 100) messages, newest first.
     ///
-    /// The cluster cannot search encrypted conversations; [`Client::search_messages`] does. Only
-    /// that call drops the results that a dishonest node invents for them.
+    /// The cluster cannot search encrypted conversations; use [`Client::search_messages`] for them.
+    /// A dishonest node could invent results for such conversations. `search_messages` drops those
+    /// results, but this method does not.
     ///
     /// # Errors
     /// A [`RestError`] if the request fails.
@@ -635,7 +641,8 @@ impl Client {
             Err(RestError::Refused { status: 401, .. }) => {}
             other => return other,
         }
-        // If the client has stopped or gets no new token, the retry reports the refusal.
+        // Errors are ignored here. If the client has stopped or gets no new token, the retry below
+        // is refused too, and the caller gets that refusal.
         let _ = self.commands.send(Command::TokenRejected(token)).await;
         let _ = tokio::time::timeout(rest.timeout(), credentials.changed()).await;
         request(rest, self.credentials().access_token).await
@@ -681,13 +688,14 @@ impl Client {
 
 /// A handle for background work, which does not keep the client's task alive.
 pub(crate) struct WeakClient {
-    /// A handle without a channel to the client's task.
+    /// A copy of the handle whose command channel is not connected to the client's task, so that it
+    /// does not keep the task alive.
     detached: Client,
     commands: mpsc::WeakSender<Command>,
 }
 
 impl WeakClient {
-    /// Returns a handle, unless the application has dropped all of its own.
+    /// Returns a full handle, or `None` if the application has dropped all of its handles.
     pub(crate) fn upgrade(&self) -> Option<Client> {
         Some(Client { commands: self.commands.upgrade()?, ..self.detached.clone() })
     }

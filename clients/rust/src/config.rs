@@ -49,8 +49,8 @@ pub struct Config {
     pub trusts_system_cas: bool,
     /// The transport protocol to connect with.
     pub transport: Transport,
-    /// How long to retry a send before it fails with a [`SendError`](crate::SendError). Progress
-    /// of a slow transfer restarts it.
+    /// How long to retry a send before it fails with a [`SendError`](crate::SendError). The timeout
+    /// restarts whenever a slow transfer makes progress.
     pub send_timeout: Duration,
     /// How long to retry a confirmation, a history read or a REST request. A history read or a REST
     /// response that is making progress on a slow link may take longer.
@@ -59,22 +59,30 @@ pub struct Config {
     /// item from the [`Inbox`](crate::Inbox). If off, the application must confirm them itself. On
     /// by default.
     pub auto_confirm: bool,
-    /// Whether this is the only process that sends as this device. If so, the client numbers its
-    /// messages and pipelines them. If off, it keeps one message per conversation in flight, so
-    /// that another process's messages cannot take their numbers. On by default.
+    /// Whether this is the only process that sends as this device. On by default.
+    ///
+    /// If on, the client numbers its messages and pipelines them. If off, it keeps only one message
+    /// per conversation in flight, so that another process's messages cannot take the numbers of
+    /// this client's messages.
     pub exclusive_sender: bool,
-    /// Whether a node may skip a long backlog of an unencrypted conversation, so that sends and
-    /// history reads do not wait behind it. The inbox then yields
-    /// [`ClientEvent::MessagesSkipped`](crate::ClientEvent::MessagesSkipped) in place of those
-    /// messages. Off by default, because a bot must see every message.
+    /// Whether a node may skip a long backlog of messages in an unencrypted conversation, so that
+    /// sends and history reads do not wait behind the backlog.
+    ///
+    /// The inbox then yields [`ClientEvent::MessagesSkipped`](crate::ClientEvent::MessagesSkipped)
+    /// in place of those messages. Off by default, because a bot must see every message.
     pub skip_backlog: bool,
-    /// Supplies JWTs of the application's issuer in place of a refresh token. It is called by
-    /// [`login_with_token`](crate::login_with_token), before a token expires, and after the cluster
-    /// has rejected one. The connection stays open across renewals.
+    /// A callback that supplies JWTs from the application's issuer. It is used instead of a refresh
+    /// token.
+    ///
+    /// It is called by [`login_with_token`](crate::login_with_token), before a token expires, and
+    /// after the cluster has rejected a token. The connection stays open across renewals.
     pub token_callback: Option<TokenCallback>,
-    /// The id under which [`login_with_token`](crate::login_with_token) signs in as one device. Take
-    /// it from `SqliteStore::installation_id`. Without one, each login is a new device, which has to
-    /// join its encrypted conversations again and counts towards the user's ten sessions.
+    /// Identifies this installation, so that [`login_with_token`](crate::login_with_token) signs in
+    /// as the same device each time.
+    ///
+    /// Take the id from `SqliteStore::installation_id`. Without an id, each login is a new device,
+    /// which has to join its encrypted conversations again and counts towards the user's limit of
+    /// ten sessions.
     pub installation_id: Option<InstallationId>,
 }
 
@@ -128,8 +136,8 @@ pub struct Credentials {
     pub refresh_token: String,
     /// When the access token expires by the cluster's clock, if known.
     pub expires_at: Option<Timestamp>,
-    /// With a token of an external issuer, the id that tells the cluster which device this is. `None`
-    /// if the token itself says that.
+    /// The id that tells the cluster which device this is, when the token comes from an external
+    /// issuer. `None` if the token itself identifies the device.
     pub installation_id: Option<InstallationId>,
 }
 

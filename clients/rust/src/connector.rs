@@ -60,7 +60,8 @@ pub(crate) struct NetworkConnector {
 }
 
 impl NetworkConnector {
-    /// Shares its TLS settings and node list with `rest`, so that both follow address changes.
+    /// Creates a connector that shares its TLS settings and node list with `rest`, so that both
+    /// follow changes of the nodes' addresses.
     pub(crate) fn new(config: &Config, rest: &RestClient) -> NetworkConnector {
         let token_callback = config.token_callback.clone();
         NetworkConnector { transport: config.transport, rest: rest.clone(), token_callback }
@@ -106,8 +107,8 @@ async fn resolve(rest: &RestClient, addresses: &[String]) -> Vec<SocketAddr> {
         let is_name = address.parse::<SocketAddr>().is_err();
         let host = address.rsplit_once(':').map_or("", |(host, _)| host);
         for node in resolved.into_iter().flatten().flatten().take(ADDRESSES_PER_HOST_MAX) {
-            // An address that is already in the node list keeps the name that it is verified
-            // against.
+            // If the address is already in the node list, do not change the name that its
+            // certificate is verified against.
             if is_name && !rest.nodes().contains(&node) {
                 hosts.insert(node, host.to_owned());
             }

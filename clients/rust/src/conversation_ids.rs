@@ -1,9 +1,10 @@
 //! Checks that the ids in a node's frames and responses agree with each other.
 //!
-//! A conversation's id derives from its two users or its group, and a node sends both the id and the
-//! names. The client finds the keys by the id, while an application shows the names. If they could
-//! differ, a node could send plaintext under an unencrypted id, and have it shown as a message of a
-//! verified contact. So the client refuses any frame or response in which they do.
+//! A conversation's id is derived from the names of its two users or of its group, and a node sends
+//! both the id and the names. The client finds the keys by the id, while an application shows the
+//! names. If the two could disagree, a node could send plaintext under the id of an unencrypted
+//! conversation, and have it shown as a message from a verified contact. So the client refuses any
+//! frame or response in which they disagree.
 
 use api_types::conversations::{Conversation, ConversationKind};
 use api_types::messages::{Message, MessageBatch};
@@ -21,8 +22,8 @@ pub(crate) fn direct_conversation(me: &UserId, other: &str) -> Option<Conversati
     UserId::parse(other).ok().map(|other| ConversationId::direct(me, &other))
 }
 
-/// Returns the conversation of `me` that a message's names give. One of `receiver` and `group` must
-/// be empty.
+/// Derives the id of a conversation of `me` from the user or group names in a message. One of
+/// `receiver` and `group` must be empty.
 fn named_conversation(
     me: &UserId,
     sender: &str,
@@ -38,8 +39,8 @@ fn named_conversation(
     }
 }
 
-/// Returns whether the ids in a frame agree. For a history page, `requested` is the conversation that
-/// the client asked for, if it is still waiting.
+/// Returns whether the ids in a frame agree. For a history page, `requested` is the conversation
+/// that the client asked for, or `None` if the client no longer waits for the page.
 pub(crate) fn is_consistent_frame(
     frame: &ServerFrame,
     me: &UserId,
@@ -55,7 +56,9 @@ pub(crate) fn is_consistent_frame(
     match frame {
         ServerFrame::Deliver(deliver) => deliver.messages.iter().all(is_consistent),
         ServerFrame::HistoryPage(page) => {
-            // The page's own id says only where messages have expired.
+            // The client uses the page's own conversation id only to tell in which conversation
+            // messages have expired. So that id is only checked if the page reports expired
+            // messages.
             (page.expired == 0 || is_requested(&page.conversation))
                 && page
                     .messages
@@ -69,7 +72,8 @@ pub(crate) fn is_consistent_frame(
     }
 }
 
-/// Returns `derived` if it is the id that the node `claimed`, and the one that was `requested`.
+/// Returns `derived`, the id computed from the user or group names, if it matches both the id that
+/// the node `claimed` and the id that was `requested`.
 fn check_id(
     derived: Option<ConversationId>,
     claimed: &str,
@@ -84,7 +88,8 @@ fn check_id(
         })
 }
 
-/// Checks a group's id against that of its conversation, and returns the latter.
+/// Checks that a group's conversation id is the one derived from the group's id, and returns the
+/// conversation id.
 pub(crate) fn check_group(
     group: &str,
     conversation: &str,
@@ -93,7 +98,8 @@ pub(crate) fn check_group(
     check_id(group_conversation(group), conversation, requested)
 }
 
-/// Checks an entry of the conversation list, and removes what only a node can have written there.
+/// Checks an entry of the conversation list, and removes any content that only a node can have
+/// written.
 pub(crate) fn check_entry(
     entry: &mut Conversation,
     me: &UserId,
@@ -112,14 +118,16 @@ pub(crate) fn check_entry(
     if let Some(message) = &mut entry.last_message {
         check_message(message, me, Some(id))?;
     }
-    // An encrypted conversation ends with its first handshake or a later message.
+    // The last message of an encrypted conversation is its first handshake or a later message, so
+    // it cannot be plaintext.
     if entry.encrypted {
         entry.last_message.take_if(|message| is_plaintext(message));
     }
     Ok(())
 }
 
-/// Checks the messages of a thread or a search, like the last message of an entry.
+/// Checks the messages of a thread or a search in the same way as the last message of a
+/// conversation list entry.
 pub(crate) fn check_batches(
     batches: &mut [MessageBatch],
     me: &UserId,
@@ -138,9 +146,11 @@ fn check_message(
     let group = message.group_id.as_deref().unwrap_or_default();
     let named = named_conversation(me, &message.sender_id, receiver, group);
     let id = check_id(named, &message.conversation_id, requested)?;
-    // Applications edit and delete by the canonical id, which repeats the conversation's.
+    // Applications edit and delete by the canonical id. It contains the conversation's id, so check
+    // that copy too.
     check_id(Some(id), message.canonical_id.split('-').next().unwrap_or_default(), None)?;
-    // Neither flag needs keys, so they must not get content past the checks for plaintext.
+    // A node needs no keys to flag a message as encrypted or deleted. Clear the content of such a
+    // message, so that a node cannot use either flag to bypass the checks for plaintext.
     if !is_plaintext(message) {
         message.message_text.clear();
         message.attachment_uri.clear();

@@ -8,7 +8,7 @@ use proto::ProblemCode;
 use crate::rest::encode_segment;
 use crate::{Client, RestError, conversation_ids};
 
-/// Selects conversations. A field that is not set selects all.
+/// Selects conversations from the user's list. A field that is not set matches every conversation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConversationFilter {
     /// Whether the user has pinned the conversation.
@@ -39,12 +39,13 @@ pub(crate) fn is_gone(code: ProblemCode) -> bool {
 
 /// Each method fails with a [`RestError`] if its request does.
 impl Client {
-    /// Returns a page of at most `limit` (up to 100) conversations, most recently active first. For
-    /// the next page, pass its `next_after` as `after`. With a filter, a page before the last can be
-    /// short or empty. `Messenger` keeps such pages up to date.
+    /// Returns a page of at most `limit` (up to 100) conversations, most recently active first.
     ///
-    /// A device with encryption keys also joins the MLS groups of the entries that are encrypted,
-    /// and omits a last message that has plaintext there.
+    /// For the next page, pass this page's `next_after` as `after`. With a filter, a page before
+    /// the last can be short or empty. `Messenger` keeps such pages up to date.
+    ///
+    /// A device with encryption keys also joins the MLS groups of the encrypted conversations on
+    /// the page. If the last message of such a conversation has plaintext, it is omitted.
     pub async fn conversations(
         &self,
         filter: &ConversationFilter,
@@ -55,8 +56,10 @@ impl Client {
     }
 
     /// Returns at most `limit` (up to 100) entries that changed or were `removed` since the `token`
-    /// of an earlier page, in no order. While `next_after` is set, ask again with the new `token`.
-    /// The error has the code `cursor_expired` if the token is too old.
+    /// of an earlier page, in no particular order.
+    ///
+    /// While `next_after` is set, ask again with the new `token`. The error has the code
+    /// `cursor_expired` if the token is too old.
     pub async fn conversation_changes(
         &self,
         token: &str,
@@ -96,14 +99,18 @@ impl Client {
         }
     }
 
-    /// Returns the unread messages that each conversation's notification level counts, for a badge.
+    /// Returns the unread total for a badge. Each conversation's notification level determines
+    /// which of its unread messages count.
     pub async fn unread(&self) -> Result<UnreadTotal, RestError> {
         self.fetch_json("/v1/unread").await
     }
 
-    /// Returns up to 50 messages of the thread that `root` starts, from `root` itself or else after
-    /// `after`. They are as the cluster stores them, so this is of no use in an encrypted
-    /// conversation. A device with encryption keys omits all plaintext there.
+    /// Returns up to 50 messages of the thread that `root` starts. They begin after `after` if it
+    /// is given, and otherwise with `root` itself.
+    ///
+    /// The messages are returned as the cluster stores them, so this method is of no use in an
+    /// encrypted conversation. In such a conversation, a device with encryption keys omits all
+    /// plaintext.
     pub async fn thread(
         &self,
         root: CanonicalId,
@@ -116,8 +123,9 @@ impl Client {
         Ok(page)
     }
 
-    /// Checks the messages of a thread or a search. Removes the plaintext that a node claims to have
-    /// in a conversation that this device knows to be encrypted, since nothing authenticates it.
+    /// Checks the messages of a thread or a search. If a node returns plaintext for a conversation
+    /// that this device knows to be encrypted, the plaintext is removed, since nothing
+    /// authenticates it.
     pub(crate) async fn check_messages(
         &self,
         batches: &mut [MessageBatch],

@@ -12,7 +12,8 @@
 //! 2. The messages of a conversation are written in order, and never ahead of one that must be
 //!    retried.
 //! 3. Each message is delivered to the application once, in seq order. Gaps are filled by reading
-//!    history. But delivery skips to each head that a node announces ([`heads`]).
+//!    history. The exception is a node that announces a conversation's latest seq (its head)
+//!    instead of sending the backlog: delivery then skips ahead to that seq ([`heads`]).
 //! 4. All state is bounded by the constants in [`limits`].
 
 mod action;
@@ -73,7 +74,8 @@ pub(crate) struct Core {
     request_timeout: Duration,
     /// Whether to also dial the nodes that the cluster advertises.
     discover_nodes: bool,
-    /// Whether to ask nodes for heads in place of a long backlog.
+    /// Whether to ask nodes to send only a conversation's latest seq (its head) instead of a long
+    /// backlog of messages.
     skip_backlog: bool,
     /// Whether the user is away from the application.
     is_in_background: bool,
@@ -95,9 +97,11 @@ pub(crate) struct Core {
     persistence: Persistence,
     encryption: EncryptionState,
     boundaries: EncryptionBoundaries,
-    /// The latest resume token, sent in the next `Hello`. If empty, it asks the node for one.
+    /// The latest resume token, which is sent in the next `Hello`. An empty token asks the node to
+    /// issue one.
     resume_token: String,
-    /// The connection whose `CaughtUp` frame is not reported yet, because a gap holds messages back.
+    /// The connection whose `CaughtUp` frame has not been reported to the application yet, because
+    /// messages are still waiting for a gap to be filled.
     pending_caught_up: Option<ConnectionId>,
     watched: WatchList,
     jitter: Jitter,
@@ -182,7 +186,8 @@ impl Core {
         }
     }
 
-    /// Takes a message out of the outbox, unless the cluster may have it. Returns whether it did.
+    /// Removes a message from the outbox, unless the cluster may already have received it. Returns
+    /// whether the message was removed.
     pub(crate) fn discard(&mut self, now: Duration, ticket: Ticket) -> bool {
         let Some(completion) = self.outbox.discard(ticket) else { return false };
         self.finish_send(now, Some(completion));
@@ -191,8 +196,8 @@ impl Core {
         true
     }
 
-    /// Returns the seq up to which a conversation's messages have arrived in order, and so were
-    /// decrypted if they can be. `None` means that the node has nothing more to deliver.
+    /// Returns the seq up to which a conversation's messages have arrived in order and, where
+    /// possible, been decrypted. `None` means that the node has nothing more to deliver.
     pub(crate) fn decrypted_up_to(&self, conversation: ConversationId) -> Option<Seq> {
         const ANY: Seq = Seq(u64::MAX);
         Some(self.clamp_to_decrypted(conversation, ANY)).filter(|seq| *seq != ANY)

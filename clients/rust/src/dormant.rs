@@ -1,9 +1,12 @@
-//! Joins the MLS groups of the encrypted conversations that the application never lists.
+//! Joins the MLS groups of all the user's encrypted conversations, including those that the
+//! application never lists.
 //!
-//! A device can read only what is encrypted after it has joined. So a new device lists the encrypted
-//! conversations once, in the background and most recent first, and resumes after a restart.
-//! It needs no second scan: a conversation that gets a message or a handshake later delivers that
-//! to the device, which then joins.
+//! A device can read only what is encrypted after it has joined. So a new device scans the list of
+//! encrypted conversations once, in the background and most recent first. The scan resumes after a
+//! restart.
+//!
+//! No second scan is needed. If a conversation gets a message or a handshake later, the node
+//! delivers it to the device, which then joins.
 
 use std::time::Duration;
 
@@ -17,8 +20,8 @@ use crate::conversation_list::page_path;
 use crate::encryption::listed_recipient;
 use crate::{ConversationFilter, Recipient, RestError};
 
-/// The pause before each page and after each join. It leaves the connection and most of the user's
-/// rate limits to the application.
+/// The pause before each page and after each join. It keeps the scan from occupying the connection,
+/// and leaves most of the user's rate limits for the application's own requests.
 const STEP_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay after a page could not be read. It doubles up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
@@ -33,14 +36,14 @@ const SCAN_ENTRY: &str = "list-scan";
 struct ListScan {
     /// The device that made this progress. Version 0.2 did not record it.
     device: Option<u64>,
-    /// The cursor of the next page, unless that is the first.
+    /// The cursor of the next page, or `None` to start with the first page.
     after: Option<String>,
     is_finished: bool,
 }
 
 impl ListScan {
-    /// Returns this device's progress. A new sign-in keeps the store but is in no MLS group, so it
-    /// starts over.
+    /// Returns this device's progress. After a new sign-in, the store is kept but the new device is
+    /// in no MLS group, so the scan starts over.
     fn load(keys: &Keyring) -> ListScan {
         let device = Some(keys.identity().device.0);
         let stored = keys.entry(SCAN_ENTRY);
@@ -57,7 +60,7 @@ impl ListScan {
 
 /// Scans the rest of the list.
 pub(crate) async fn join_all(client: WeakClient) {
-    // `None` only means that the client has stopped.
+    // Ignore the result: `None` only means that the client has stopped.
     let _ = scan_list(&client).await;
 }
 
@@ -73,9 +76,11 @@ async fn scan_list(client: &WeakClient) -> Option<()> {
             Ok(page) if page.unavailable.is_empty() && !page.incomplete => page,
             incomplete => {
                 match incomplete {
-                    // Which of the unavailable conversations are encrypted shows only later.
+                    // The page is incomplete, and some of the conversations that it lacks may be
+                    // encrypted. Join those that are listed, and read the page again later.
                     Ok(page) => join_page(client, &page).await?,
-                    // The cursor is from another version of the cluster.
+                    // The cluster does not accept the cursor, because another version of the
+                    // cluster issued it. Start again from the first page.
                     Err(RestError::Refused { status: 400, .. }) => scan.after = None,
                     Err(error) => tracing::debug!(%error, "cannot list conversations to join"),
                 }
@@ -87,7 +92,8 @@ async fn scan_list(client: &WeakClient) -> Option<()> {
         retry_delay = RETRY_DELAY_MIN;
         join_page(client, &page).await?;
         scan = ListScan { is_finished: page.next_after.is_none(), after: page.next_after, ..scan };
-        // The keys remember the conversations that they have yet to join.
+        // The progress can be saved before the joins finish, because the keyring remembers the
+        // conversations that it has yet to join.
         let progress = scan.clone();
         client.upgrade()?.with_keys(move |keys| progress.save(keys)).await.ok()?;
     }
@@ -105,7 +111,8 @@ async fn join_page(client: &WeakClient, page: &ConversationPage) -> Option<()> {
     Some(())
 }
 
-/// Starts joining a conversation's MLS group. Returns false if the keys had already dealt with it.
+/// Starts joining a conversation's MLS group. Returns false if the keyring already knew that the
+/// conversation is encrypted.
 async fn start_joining(client: &WeakClient, to: Recipient) -> Option<bool> {
     let client = client.upgrade()?;
     if client.is_known_encrypted(to.conversation(client.user())).await {

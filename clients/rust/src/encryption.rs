@@ -37,8 +37,8 @@ impl Client {
 
     /// Checks whether [`encrypt`](Client::encrypt) could succeed now, without changing anything.
     ///
-    /// Call this first: after `encrypt`, messages wait for keys indefinitely. A conversation that
-    /// is given by its id is not checked.
+    /// Call this before `encrypt`, because after `encrypt` messages wait for keys indefinitely. If
+    /// `to` is a conversation id, nothing is checked.
     ///
     /// # Errors
     /// [`EncryptError::NoRecipients`], [`EncryptError::NotAllowed`], [`EncryptError::Channel`],
@@ -118,9 +118,10 @@ impl Client {
             Err(_) => Err(EncryptError::Pending),
         };
         if matches!(result, Err(EncryptError::Refused(_))) {
-            // The command queues behind every message that was submitted before this call returns,
-            // so all of those fail. Nothing is awaited after it: a caller that stops waiting must
-            // not have cancelled the request.
+            // Cancel the request for encryption. The command queues behind every message that was
+            // submitted before this call returns, so all of those messages fail. Do not await
+            // anything after sending it: if the caller stops waiting and never sees the refusal,
+            // the request must stay in effect.
             let command = Command::Keys(KeysCommand::AcceptRefusal(conversation));
             self.commands.send(command).await.map_err(|_| EncryptError::Stopped)?;
         }
@@ -188,26 +189,32 @@ impl Client {
     pub(crate) async fn is_known_encrypted(&self, conversation: ConversationId) -> bool {
         match self.with_keys(move |keys| keys.is_encrypted(conversation)).await {
             Ok(known) => known == Some(Some(true)),
-            // The keys of a stopped client cannot be asked, so it must not send or trust plaintext.
+            // The client has stopped, so its keys cannot be consulted. If it has a store, assume
+            // encryption, so that it neither sends nor trusts plaintext.
             Err(_) => self.has_store,
         }
     }
 
-    /// Prepares an entry of the conversation list for the application. If it is encrypted, joins
-    /// its MLS group, so that this device can read the next messages. Removes a last message that
-    /// has plaintext although this device knows better: only a node can have written it.
-    /// Discards the stored messages that the user has deleted for themselves.
+    /// Prepares an entry of the conversation list for the application:
+    ///
+    /// - If the conversation is encrypted, joins its MLS group, so that this device can read the
+    ///   next messages.
+    /// - Removes a last message that has plaintext although this device knows that the conversation
+    ///   is encrypted. Only a node can have written it.
+    /// - Discards the stored messages that the user has deleted for themselves.
     pub(crate) async fn check_listed(&self, entry: &mut Conversation) {
         if let (Some(up_to), Ok(conversation)) =
             (entry.cleared_up_to, entry.conversation_id.0.parse())
         {
-            // A stopped client discards them when it next fetches the entry.
+            // This fails if the client has stopped. The messages are then discarded the next time
+            // the client fetches this entry.
             let _ = self.commands.send(Command::DiscardCleared { conversation, up_to }).await;
         }
         if entry.encrypted
             && let Some(to) = listed_recipient(entry.user_id.as_deref(), entry.group_id.as_deref())
         {
-            // A stopped client joins when it next fetches the entry.
+            // This fails if the client has stopped. The device then joins the next time the client
+            // fetches this entry.
             let _ = self.is_encrypted(&to).await;
         }
         if entry.last_message.as_ref().is_some_and(has_plaintext)
@@ -225,13 +232,14 @@ impl Client {
         let _ = self.commands.send(Command::Keys(command)).await;
     }
 
-    /// Joins the MLS group, if there is one, after the user accepted an invitation. No other member
-    /// adds the device in that case.
+    /// Joins the group's MLS group, if it has one, after the user accepted an invitation. The
+    /// device must join by itself, because no other member adds it in that case.
     pub(crate) async fn join_if_encrypted(&self, group: &GroupId) {
         let conversation = ConversationId::group(group);
         let to = SendTarget::Group(group.clone());
         let command = KeysCommand::JoinGroup { conversation, to };
-        // A stopped client joins when it next receives a message in the group.
+        // This fails if the client has stopped. The device then joins when it next receives a
+        // message in the group.
         let _ = self.commands.send(Command::Keys(command)).await;
     }
 }
@@ -244,7 +252,8 @@ pub(crate) fn listed_recipient(user: Option<&str>, group: Option<&str>) -> Optio
     }
 }
 
-/// Whether a message is neither encrypted nor deleted, or has content although it claims to be.
+/// Whether a message contains plaintext. That is the case if it is neither encrypted nor deleted,
+/// or if it claims to be encrypted or deleted but still has content.
 fn has_plaintext(message: &Message) -> bool {
     let is_opaque = message.sealed.is_some() || message.deleted == Some(true);
     !is_opaque || !message.message_text.is_empty() || message.custom.is_some()

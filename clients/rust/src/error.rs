@@ -14,8 +14,11 @@ pub use transport::{Certainty, Retry};
 /// The message was not stored, or it is unknown whether it was.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum SendError {
-    /// The cluster refused the message permanently. It was not stored, unless a paused node or a
-    /// proxy holds an earlier attempt back for more than 10 s after its connection has closed.
+    /// The cluster refused the message permanently.
+    ///
+    /// The message was not stored, with one exception: a paused node or a proxy may delay an
+    /// earlier attempt for more than 10 s after its connection has closed, and that attempt may
+    /// then still be stored.
     ///
     /// The client itself refuses with the codes [`SendError::ENCRYPTION_REFUSED`] and
     /// [`SendError::ENCRYPTION_CANCELLED`].
@@ -119,8 +122,10 @@ pub enum EncryptError {
     /// The user is not an owner or admin of the group. Nothing was changed.
     #[error("cannot enable encryption: only a group owner or admin can do that")]
     NotAllowed,
-    /// The group is too large: every device is a leaf of the MLS tree, which each new device must
-    /// fetch. Nothing was changed.
+    /// The group has too many members to be encrypted. Nothing was changed.
+    ///
+    /// The size is limited because every device is a leaf of the MLS tree, and each new device must
+    /// fetch the whole tree.
     #[error("a group of more than {} members cannot be encrypted", ENCRYPTED_MEMBERS_MAX)]
     TooManyMembers,
     /// The conversation is a channel, whose messages are never encrypted.

@@ -24,8 +24,8 @@ pub struct Inbox {
     auto_confirm: bool,
     /// The item that was returned last, to be confirmed when the application requests the next.
     last_item: Option<ReturnedItem>,
-    /// Conversations whose messages are left to another client of this device. Bounded by the
-    /// number of the user's conversations.
+    /// Conversations whose messages this inbox does not confirm, so that another client of this
+    /// device can receive them. Bounded by the number of the user's conversations.
     unconfirmed_conversations: BTreeSet<ConversationId>,
 }
 

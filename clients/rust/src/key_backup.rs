@@ -1,12 +1,13 @@
 //! The key backup: a copy of the user's decrypted messages, identity and verified contacts that the
 //! cluster stores but cannot read.
 //!
-//! The user keeps a [`RecoveryKey`], and a device keeps only the keys derived from it. The store
-//! marks what the backup has to do for each message ([`KeyBackupMark`]), in the transaction that
-//! changes the message, and a background task works through the marks.
+//! The user keeps a [`RecoveryKey`], and a device keeps only the keys derived from it. For each
+//! message, the store keeps a mark ([`KeyBackupMark`]) that says what backup work is still to be
+//! done for that message. The mark is set in the transaction that changes the message, and a
+//! background task processes the marks.
 //!
-//! The cluster's history stays authoritative: an entry only fills a message that the cluster still
-//! has, so nothing deleted or expired comes back.
+//! The cluster's history stays authoritative. A backup entry only restores the content of a message
+//! that the cluster still has, so nothing deleted or expired comes back.
 
 mod entries;
 mod sync;
@@ -50,7 +51,8 @@ impl StoredBackup {
         stored.and_then(|stored| proto::json::from_slice(&stored).ok()).unwrap_or_default()
     }
 
-    /// Replaces the stored state. Under another key, the identities are uploaded again.
+    /// Replaces the stored state. If the backup key has changed, the identities will be uploaded
+    /// again.
     fn save(&self, keys: &mut Keyring) {
         if StoredBackup::load(keys).key != self.key {
             keys.change_trust(e2ee::TrustStore::reset_uploads);
@@ -114,7 +116,7 @@ pub struct KeyBackupStatus {
     pub state: KeyBackupState,
     /// The number of entries that the cluster stores.
     pub entries: u64,
-    /// The bytes that they take of the user's storage quota.
+    /// How many bytes of the user's storage quota the entries use.
     pub bytes: u64,
     /// The decrypted messages on this device that are not in the backup.
     pub pending: usize,
@@ -143,8 +145,8 @@ pub struct SignOutRisk {
 }
 
 impl SignOutRisk {
-    /// Whether the application should warn first. Unless this is the last device, another device
-    /// may still have the messages.
+    /// Whether the application should warn the user before signing out. Unless this is the last
+    /// device, another device may still have the messages.
     pub fn loses_history(&self) -> bool {
         self.not_backed_up > 0
     }
@@ -177,7 +179,8 @@ impl Client {
         replaces: Option<BackupKeyId>,
     ) -> Result<RecoveryKey, KeyBackupError> {
         let _exclusive = self.backup.exclusive.lock().await;
-        // Fails with `NoKeys` before the cluster gets a backup whose key this client cannot store.
+        // Check first that this client has keys. If not, fail with `NoKeys` now, instead of
+        // creating a backup whose key the client cannot store.
         self.stored_backup().await?;
         let recovery_key = RecoveryKey::generate();
         let key = BackupKey::derive(&recovery_key);
@@ -192,9 +195,12 @@ impl Client {
         Ok(recovery_key)
     }
 
-    /// Gives this device the recovery key, and restores the backup's messages and verified contacts.
-    /// The identity in the backup approves the device, which from then on also uploads its own
-    /// messages. Keep reading the inbox during the call.
+    /// Gives this device the recovery key, and restores the backup's messages and verified
+    /// contacts.
+    ///
+    /// The device also gets the user's identity key from the backup, which makes it an approved
+    /// device. From then on it uploads its own messages too. Keep reading the inbox during the
+    /// call.
     ///
     /// # Errors
     /// [`KeyBackupError::WrongKey`], [`KeyBackupError::NotFound`], or another [`KeyBackupError`].
@@ -265,7 +271,8 @@ impl Client {
     }
 
     /// Returns what [signing out](Client::logout) and deleting the store would lose. Call
-    /// [`Client::flush_key_backup`] first, so that the latest messages do not count.
+    /// [`Client::flush_key_backup`] first, so that the latest messages are not counted as missing
+    /// from the backup.
     ///
     /// # Errors
     /// A [`KeyBackupError`] if the cluster cannot be asked.
@@ -309,8 +316,10 @@ impl Client {
         Ok(self.commit(Vec::new(), Vec::new()).await?)
     }
 
-    /// Changes the backup that the device uses. The marks are reset first, so that a crash in
-    /// between cannot make a message count as uploaded to the new backup.
+    /// Changes the backup that the device uses.
+    ///
+    /// The messages' backup marks are reset before the new backup is recorded. In the other order,
+    /// a crash between the two steps could make a message count as uploaded to the new backup.
     async fn switch_backup(&self, stored: StoredBackup) -> Result<(), KeyBackupError> {
         self.commit(vec![Record::KeyBackupReset], Vec::new()).await?;
         self.store_backup(stored).await?;

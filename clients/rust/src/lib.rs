@@ -4,10 +4,11 @@
 //! The crate has two levels:
 //!
 //! - **[`Messenger`] is for applications and bots.** It starts from a URL and a directory, works
-//!   offline, sends files, and keeps timelines and the conversation list up to date. The Kotlin, Swift
-//!   and Python packages are this API. Start with the module [`messenger`].
-//! - [`Client`] is the connection underneath. It hands over raw events and pages, and needs no store.
-//!   Use it for load generators, test harnesses and relays. The rest of this page describes it.
+//!   offline, sends files, and keeps timelines and the conversation list up to date. The Kotlin,
+//!   Swift and Python packages wrap this API. Start with the module [`messenger`].
+//! - [`Client`] is the connection underneath. It hands over raw events and pages, and needs no
+//!   store. Use it for load generators, test harnesses and relays. The rest of this page describes
+//!   it.
 //!
 //! [`Client::connect`] spawns one task that owns the connection, and returns a [`Client`] for
 //! requests and an [`Inbox`] of [`ClientEvent`]s. A message is retried on one node after another,

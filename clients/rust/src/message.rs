@@ -106,16 +106,20 @@ pub struct Cursors {
 #[expect(clippy::large_enum_variant, reason = "nearly all events are messages")]
 #[derive(Debug, Clone, PartialEq)]
 pub enum ClientEvent {
-    /// The next message of a conversation. Messages arrive exactly once, in order and without gaps,
-    /// except that a channel continues after each [`ClientEvent::ChannelHead`], and any other
-    /// conversation after [`ClientEvent::MessagesSkipped`].
-    Message(frames::Message),
-    /// The node skipped a backlog, as [`Config::skip_backlog`](crate::Config::skip_backlog) allows.
-    /// Read what is needed of it with [`Client::history`](crate::Client::history). Changes to the
-    /// skipped messages still arrive.
+    /// The next message of a conversation. Messages arrive exactly once, in order and without gaps.
     ///
-    /// Neither these messages nor later ones are confirmed as delivered until all of them have
-    /// been fetched, or are confirmed as read.
+    /// There are two exceptions that leave a gap. In a channel, delivery continues after the
+    /// position in each [`ClientEvent::ChannelHead`]. In any other conversation, it continues after
+    /// the position in [`ClientEvent::MessagesSkipped`].
+    Message(frames::Message),
+    /// The node skipped a backlog of messages, as
+    /// [`Config::skip_backlog`](crate::Config::skip_backlog) allows.
+    ///
+    /// Read the skipped messages that you need with [`Client::history`](crate::Client::history).
+    /// Changes to the skipped messages still arrive.
+    ///
+    /// Neither the skipped messages nor later ones are confirmed as delivered until all skipped
+    /// messages have been fetched, or are confirmed as read.
     MessagesSkipped {
         /// The conversation whose backlog was skipped.
         conversation: ConversationId,
@@ -134,19 +138,21 @@ pub enum ClientEvent {
         /// Every other member has read this user's messages up to this seq, except those in
         /// `unreadable`.
         read: Seq,
-        /// Messages that a member could not decrypt. They are delivered, not read.
+        /// Messages that a member could not decrypt. They count as delivered, but not as read.
         unreadable: UnreadableRanges,
     },
     /// An edit, a deletion, a reaction, or a change to the group. Changes arrive exactly once, in
     /// order within their conversation, and after the messages that preceded them.
     ///
-    /// An encrypted edit or reaction has the number 0 and needs no confirmation: it directly
-    /// precedes the message that carries it, and is repeated if that message is.
+    /// An encrypted edit or reaction travels inside a message. Its change has the number 0 and
+    /// needs no confirmation. The change event comes directly before the event for that message,
+    /// and is repeated if the message is delivered again.
     Change(frames::Change),
-    /// Takes the place of [`ClientEvent::Change`] for an encrypted edit or reaction that comes
-    /// [from an unapproved device](crate::EncryptionStatus::is_from_unapproved_device). **Do not
-    /// treat it as the act of the user that it names.** In the history, such an edit marks its
-    /// target, and such a reaction is left out.
+    /// Emitted instead of [`ClientEvent::Change`] for an encrypted edit or reaction that comes
+    /// [from an unapproved device](crate::EncryptionStatus::is_from_unapproved_device).
+    ///
+    /// **Do not treat it as the act of the user that it names.** In the history, such an edit marks
+    /// its target message as from an unapproved device, and such a reaction is left out.
     UnapprovedChange(frames::Change),
     /// A handshake, possibly this device's own, added devices to an encrypted conversation. The
     /// application should announce them. The stored handshake [lists them](NewDevice::announced_by)
@@ -157,15 +163,20 @@ pub enum ClientEvent {
         /// The devices.
         devices: Vec<NewDevice>,
     },
-    /// Messages to a verified conversation wait in the outbox, until a device is approved or signed
-    /// out, or a contact with a new identity is verified again.
+    /// Sending to a conversation with a verified contact is paused, and its messages wait in the
+    /// outbox.
+    ///
+    /// Sending resumes when the unapproved device is approved or signed out, or when the contact
+    /// with a new identity is verified again.
     SendingPaused {
         /// The conversation whose messages wait.
         conversation: ConversationId,
-        /// The users with an unapproved device or a new identity. The own user may be among them.
+        /// The users with an unapproved device or a new identity. This client's own user may be
+        /// among them.
         users: Vec<UserId>,
     },
-    /// A verification, a pause or a warning may have changed. Read those that are shown again.
+    /// A verification, a pause or a warning may have changed. The application should read again any
+    /// of these that it displays.
     VerificationChanged {
         /// All current warnings: the unapproved devices that have been in verified conversations.
         warnings: Vec<NewDevice>,
@@ -177,12 +188,15 @@ pub enum ClientEvent {
     },
     /// Another device replaced or deleted the key backup, so this device no longer uploads to it.
     KeyBackupStopped,
-    /// The whole text so far of a message that is still being written. It is not stored, and some
-    /// may be skipped. The message with this sender and id replaces it. Drop it if that message has
-    /// already arrived, or after 30 s without an update. An empty text withdraws it.
+    /// The whole text so far of a message that is still being written. The text is not stored, and
+    /// some updates of it may be skipped.
+    ///
+    /// The finished message, which has the same sender and id, replaces the text. Drop the text if
+    /// that message has already arrived, or after 30 s without an update. An empty text means that
+    /// the sender has withdrawn it.
     Partial(frames::Partial),
-    /// Another member has started or stopped typing. A member who goes on typing repeats it every
-    /// few seconds.
+    /// Another member has started or stopped typing. While the member keeps typing, the event is
+    /// repeated every few seconds.
     Typing {
         /// The conversation in which they type.
         conversation: ConversationId,
@@ -196,11 +210,13 @@ pub enum ClientEvent {
         /// The group's conversation.
         conversation: ConversationId,
     },
-    /// The user pinned, archived or muted a conversation, or undid that, on any device, or read it
-    /// on another one.
+    /// A conversation's entry in the list has changed.
     /// [`Client::conversation_changes`](crate::Client::conversation_changes) returns the new entry.
+    ///
+    /// This happens when the user pins, archives or mutes the conversation, or undoes that, on any
+    /// device. It also happens when they read the conversation on another device.
     ListChanged {
-        /// The conversation, or `None` if the node may have dropped such news.
+        /// The conversation, or `None` if the node may have dropped notifications of such changes.
         conversation: Option<ConversationId>,
     },
     /// This user left a conversation or was removed from it. No further events follow for it.
@@ -217,8 +233,10 @@ pub enum ClientEvent {
         /// When the user was last active, if known.
         last_seen: Option<Timestamp>,
         /// Whether this user may see the watched user's presence. If false, `online` and
-        /// `last_seen` carry no information. It is also false while the node has no room to watch
-        /// the user; the client then asks again by itself, and another event follows.
+        /// `last_seen` carry no information.
+        ///
+        /// It is also false while the node has reached a limit and cannot watch the user. The
+        /// client then asks again by itself, and another event follows.
         allowed: bool,
     },
     /// The node refused the request to watch presence.
@@ -243,9 +261,9 @@ pub enum ClientEvent {
     /// The cluster's history of a conversation differs from what was delivered earlier, after a
     /// restore from a backup or a recovery from one surviving node.
     ///
-    /// The application should discard what it received for this conversation. The store has deleted
-    /// its copy and fills again; messages that this device has not confirmed are delivered next.
-    /// Only a client with a store emits this event.
+    /// The application should discard what it received for this conversation. The client has
+    /// deleted the store's copy and fetches the history again. Messages that this device has not
+    /// confirmed are delivered next. Only a client with a store emits this event.
     HistoryRewritten {
         /// The conversation whose history changed.
         conversation: ConversationId,
@@ -275,11 +293,11 @@ pub struct ChannelHead {
     pub last_seq: Seq,
     /// The user has read all messages up to and including this seq, on some device.
     pub read: Seq,
-    /// Messages since the channel's previous head were not delivered. False for the first head
-    /// after starting the client or joining.
+    /// Whether messages since the channel's previous head were skipped instead of delivered. False
+    /// for the first head after starting the client or joining the channel.
     pub skipped_messages: bool,
-    /// The same for changes: messages that were received earlier may have been edited or deleted,
-    /// so the application should read them again.
+    /// Like `skipped_messages`, but for changes. Messages that were received earlier may have been
+    /// edited or deleted, so the application should read them again.
     pub skipped_changes: bool,
 }
 

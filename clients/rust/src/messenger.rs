@@ -128,8 +128,9 @@ pub type Result<T> = std::result::Result<T, SynodError>;
 
 /// One signed-in device. See the [module](self) for an overview.
 ///
-/// Clones share the device. It stops when [`Messenger::stop`] is called, or when the last clone and
-/// the last of its groups are dropped. It must be created within a Tokio runtime.
+/// Clones share the device. It stops when [`Messenger::stop`] is called, or when all clones and all
+/// method groups obtained from them, such as `Messages`, have been dropped. It must be created
+/// within a Tokio runtime.
 #[derive(Debug, Clone)]
 pub struct Messenger {
     shared: Arc<Shared>,

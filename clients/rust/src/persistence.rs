@@ -149,8 +149,8 @@ impl Client {
         let future = self.queue_send(message, Some(durable), records)?;
         match is_durable.await {
             Ok(()) => Ok(future),
-            // The send completed instead: the outbox was full, the client stopped, or the store
-            // failed.
+            // The send ended before the message became durable: the outbox was full, the client
+            // stopped, or the store failed.
             Err(_) => match future.await {
                 Err(SendError::Pending) | Ok(_) => Err(SendError::Unknown),
                 Err(error) => Err(error),
@@ -217,7 +217,8 @@ impl Client {
         self.submit_store_query(StoreQuery(Box::new(query)))?;
         match response.await {
             Ok(Ok(response)) => Ok(response),
-            // If reading fails, the next write will fail too and stop the client.
+            // Report a failed read as `Stopped`, because the next write will fail too and stop the
+            // client.
             Ok(Err(_)) | Err(_) => Err(RequestError::Stopped),
         }
     }

@@ -33,7 +33,8 @@ pub(crate) fn is_erased(message: &frames::Message) -> bool {
     relation_of(message).is_some_and(|relation| *relation == Relation::default())
 }
 
-/// Empties the text of a relation, so that an application cannot mistake it for a message.
+/// Empties the text of a relation, so that an application cannot mistake the relation for an
+/// ordinary message.
 pub(crate) fn hide_text(message: &mut frames::Message) {
     if let (EncryptionStatus::Relation, Some(body)) =
         (EncryptionStatus::of(message), &mut message.body)
@@ -76,8 +77,8 @@ pub(crate) fn effect(message: &frames::Message, target: &frames::Message) -> Opt
 
 /// Applies `relations` to their targets among `messages`. Both are in ascending order of seq.
 ///
-/// With `keys`, it first brings the checks of all signers up to date, and hides plaintext that
-/// follows the start of encryption. The store has what the device knew when each message arrived.
+/// The store only reflects what the device knew when each message arrived. So if `keys` is given,
+/// this first rechecks all signers, and hides plaintext that follows the start of encryption.
 pub(crate) fn fold(
     messages: &mut [frames::Message],
     mut relations: Vec<frames::Message>,
@@ -89,7 +90,8 @@ pub(crate) fn fold(
     }
     for message in messages.iter_mut() {
         hide_text(message);
-        // The cluster accepts no edit or reaction for an encrypted message, so any is forged.
+        // The cluster accepts no plaintext edit or reaction for an encrypted message, so any that a
+        // node reports is forged.
         if EncryptionStatus::of(message) != EncryptionStatus::Plaintext {
             encryption_status::clear_edits_and_reactions(message);
         }
@@ -112,14 +114,16 @@ fn apply(relation: &frames::Message, target: &mut frames::Message) {
             let mut body = target.body.take().unwrap_or_default();
             body.text = edited.text.unwrap_or_default();
             if is_unapproved {
-                // The text is now that device's, whichever device wrote the message.
+                // The text now comes from the unapproved device that made the edit. Record that
+                // device as the signer, whichever device wrote the original message.
                 let epoch = body.sealed.as_ref().map_or(0, |sealed| sealed.epoch);
                 let signer = EncryptionStatus::signer(relation).cloned();
                 body = encryption_status::signed_body(epoch, body, signer);
             }
             target.body = Some(body);
         }
-        // A reaction has no place for a mark, so it is left out until its device is approved.
+        // A reaction cannot be marked as coming from an unapproved device, so it is left out until
+        // its device is approved.
         Some(Kind::Reacted(_)) if is_unapproved => {}
         Some(Kind::Reacted(reacted)) => {
             let state = target.state.get_or_insert_with(MessageState::default);

@@ -45,8 +45,8 @@ pub(crate) struct RestClient {
     timeout: Duration,
 }
 
-/// One REST request. `idempotent` means that repeating it is harmless enough to retry after an
-/// unknown outcome.
+/// One REST request. If `idempotent` is set, the request is retried even when an earlier attempt
+/// may have taken effect, because repeating it does little or no harm.
 #[derive(Clone)]
 pub(crate) struct RestRequest<'a> {
     pub(crate) method: Method,
@@ -92,7 +92,7 @@ impl RestClient {
         })
     }
 
-    /// Makes the client name its device in each authenticated request, if there is an `id`.
+    /// If `id` is given, sends it with each authenticated request to identify the device.
     pub(crate) fn with_installation(mut self, id: Option<&chat::InstallationId>) -> RestClient {
         if let Some(id) = id {
             self.http = self.http.with_device(id.as_str());
@@ -158,7 +158,8 @@ impl RestClient {
             password: password.to_owned(),
             device_name: Some(device_name.to_owned()),
         };
-        // A retry opens a second session and leaves the first unused.
+        // The request is retried after a lost response. That only opens a second session and leaves
+        // the first unused.
         let response_body = self.execute(post("/v1/sessions", None, body, true)).await?;
         response::parse_login(&response_body, user)
     }
@@ -241,7 +242,8 @@ impl RestClient {
         let group = encode_segment(group.as_str());
         let member = encode_segment(member.as_str());
         let path = format!("/v1/groups/{group}/members/{member}");
-        // A user who has left is refused on a retry, which `request_json` reports as unknown.
+        // If a user leaves the group and the response is lost, the retry is refused because they
+        // are no longer a member. `request_json` reports that as an unknown outcome.
         self.request_json(Method::DELETE, &path, Some(access), None).await.map(drop)
     }
 
@@ -259,7 +261,8 @@ impl RestClient {
     ) -> Result<String, RestError> {
         let path = format!("/v1/groups/{}/invitations", encode_segment(group.as_str()));
         let body = CreateInvitationRequest { ttl: ttl.map(|ttl| ttl.as_secs()) };
-        // A retry creates a second invitation, which is as good as the first.
+        // The request is retried after a lost response. That only creates a second invitation,
+        // which works as well as the first.
         let response_body = self.execute(post(&path, Some(access), body, true)).await?;
         response::parse_invitation(&response_body)
     }
@@ -286,7 +289,8 @@ impl RestClient {
         response::parse(&self.execute(request).await?)
     }
 
-    /// Posts JSON lines, which must be harmless to repeat.
+    /// Posts a body of JSON lines. The request is retried, so sending the lines twice must be
+    /// harmless.
     pub(crate) async fn post_lines<T: DeserializeOwned + 'static>(
         &self,
         path: &str,
@@ -382,8 +386,8 @@ impl RestClient {
         self.execute_with_retries(request).await.0
     }
 
-    /// Tries the nodes in rounds until one gives a final response. With that response, also returns
-    /// the error of an earlier attempt that may have taken effect, if there was one.
+    /// Tries the nodes in rounds until one gives a final response. If an earlier attempt may have
+    /// taken effect, that attempt's error is returned along with the response.
     async fn execute_with_retries(
         &self,
         request: &RestRequest<'_>,
@@ -409,7 +413,8 @@ impl RestClient {
                     }
                     AttemptOutcome::NotExecuted(detail) => detail,
                     AttemptOutcome::Overloaded(detail, retry_after) => {
-                        // The other nodes should not wait long for this one.
+                        // Cap the pause, so that one overloaded node cannot delay the retries on
+                        // the other nodes for long.
                         pause = pause.max(retry_after.min(BACKOFF_MAX));
                         detail
                     }
@@ -426,7 +431,8 @@ impl RestClient {
                 }
             }
             if Instant::now() + pause >= deadline {
-                // A node that is down must not hide why the others refused.
+                // Report the reasons of all nodes, so that a node that is down does not hide why
+                // the others refused.
                 let unavailable = RestError::Unavailable(reasons.join("; "));
                 return (Err(unknown.map_or(unavailable, RestError::Unknown)), None);
             }

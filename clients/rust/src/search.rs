@@ -38,8 +38,10 @@ pub struct SearchHit {
 pub struct SearchResults {
     /// The matching messages, newest first.
     pub hits: Vec<SearchHit>,
-    /// False if the cluster did not search all of its conversations, for example while offline, or
-    /// while it indexes a large history. Then each repetition of the search finds more.
+    /// False if the cluster did not search all of its conversations, for example while the client
+    /// is offline, or while the cluster indexes a large history.
+    ///
+    /// During indexing, each repetition of the search finds more.
     pub complete: bool,
 }
 
@@ -83,7 +85,8 @@ impl Client {
         }
         let query_terms = StoredQuery::parse(query);
         let mut hits = Vec::new();
-        // One query per conversation, so that a large store does not hold up sending.
+        // Use a separate store query for each conversation, so that searching a large store does
+        // not hold up sending.
         for conversation in conversations {
             let terms = query_terms.clone();
             let found = self
@@ -92,7 +95,8 @@ impl Client {
             hits.extend(found.into_iter().map(|message| stored_hit(conversation, message)));
             retain_newest(&mut hits, limit);
         }
-        // The search had no keys with which to check signers, or to recognize forged plaintext.
+        // The search of the store ran without the keys, so it could not check signers or recognize
+        // forged plaintext. Read each hit again through `stored_history`, which does both.
         for mut hit in std::mem::take(&mut hits) {
             let before = Seq(hit.id.seq.0.saturating_add(1));
             let page = self.stored_history(hit.id.conversation, Some(before), 1).await?;
@@ -117,7 +121,8 @@ impl Client {
             return Ok(SearchResults { hits, complete: false });
         };
         for hit in cluster_hits(&page) {
-            // Nothing authenticates what a node claims to have found in an encrypted conversation.
+            // Drop the cluster's hits in encrypted conversations. Nothing authenticates them, so a
+            // node could have invented them.
             if self.is_known_encrypted(hit.id.conversation).await {
                 continue;
             }
@@ -133,7 +138,8 @@ impl Client {
 #[derive(Clone, Default)]
 pub(crate) struct StoredQuery {
     words: Vec<String>,
-    /// The parts in double quotes, with single spaces.
+    /// The parts of the query that are in double quotes, with their words separated by single
+    /// spaces.
     phrases: Vec<String>,
 }
 
@@ -170,7 +176,8 @@ fn single_spaced(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Whether the end of `left` and the start of `right` are one word, in a script with spaces.
+/// Whether the last character of `left` and the first of `right` belong to the same word. This only
+/// applies to scripts that separate words with spaces.
 fn are_joined(left: &str, right: &str) -> bool {
     let is_in_word = |ch: char| ch.is_numeric() || ch.is_lowercase();
     left.ends_with(is_in_word) && right.starts_with(is_in_word)
@@ -181,7 +188,8 @@ fn fold_text(text: &str) -> String {
     let caseless: String = DecomposingNormalizer::new_nfkd()
         .normalize_iter(text.chars())
         .filter(|ch| !is_ignored(*ch))
-        // Upper case unifies ß with ss, and the two forms of sigma.
+        // Converting to upper case first makes ß equal to ss, and the two forms of sigma equal to
+        // each other.
         .flat_map(char::to_uppercase)
         .flat_map(char::to_lowercase)
         .collect();

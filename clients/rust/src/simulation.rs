@@ -11,7 +11,8 @@ use proto::frame::{SendRequest, SendTarget, ServerFrame};
 use crate::core::{Action, Completion, Confirmation, Core};
 use crate::{ClientEvent, Config, Credentials, SendError, SendReceipt};
 
-/// What the simulator must do or may check.
+/// An output of the client: an action that the simulator must perform, or a result that it may
+/// check.
 #[derive(Debug)]
 pub enum Output {
     /// Open the connection with this id, and call [`SimulatedClient::on_connected`].
@@ -22,7 +23,7 @@ pub enum Output {
     Close(u64),
     /// The send with this ticket has ended.
     Sent(u64, Result<SendReceipt, SendError>),
-    /// An application would receive this.
+    /// An event that the client would pass to the application.
     Event(Box<ClientEvent>),
 }
 
@@ -65,7 +66,8 @@ impl SimulatedClient {
         self.0.on_connection_lost(now, connection, "closed".to_owned());
     }
 
-    /// Handles the timers if the client has asked to be woken by `now`, as the real driver does.
+    /// Handles the client's timers, but only if the client has asked to be woken at or before
+    /// `now`. The real driver does the same.
     pub fn tick(&mut self, now: Duration) {
         if self.0.poll_timeout().is_some_and(|at| at <= now) {
             self.0.tick(now);
@@ -84,7 +86,8 @@ impl SimulatedClient {
                 }
                 // Simulated tokens do not expire.
                 Action::RefreshToken(same) => self.0.on_token_refreshed(now, Ok(same)),
-                // The rest concerns the store, keys, host names and REST.
+                // The other actions concern the store, keys, host names and REST, which are not
+                // simulated.
                 _ => {}
             }
         }

@@ -9,15 +9,16 @@
 //!
 //! 1. Commits are atomic. Once a [`CommitMode::Durable`] commit returns, it and all earlier commits
 //!    survive a crash or power loss.
-//! 2. A store belongs to one user, and to one process at a time. Any other is refused with a
-//!    specific error. After a new login, the user's new device adopts the store; see
+//! 2. A store belongs to one user, and to one process at a time. Any other user or process is
+//!    refused with a specific error. After a new login, the user's new device adopts the store; see
 //!    [`StoredState::adoption_records`].
-//! 3. A message that conflicts with a stored one (a different chain value at the same seq) is not
-//!    written but reported, so two histories are never mixed.
+//! 3. A message that conflicts with a stored one (a different hash chain value at the same seq) is
+//!    not written but reported, so two histories are never mixed.
 //! 4. Once a message is deleted or has expired, the plaintext of its encrypted edits and reactions
 //!    is dropped.
-//! 5. Size limits never evict from a conversation that has a decrypted message, which no node can
-//!    supply again, and never remove the mark of a deletion or an expiry.
+//! 5. Size limits never evict messages from a conversation that has a decrypted message, because no
+//!    node can supply the plaintext again. They also never remove a key backup mark that records a
+//!    deletion or an expiry.
 
 mod adoption;
 pub(crate) mod index;
@@ -43,8 +44,10 @@ pub use sqlite::SqliteStore;
 #[cfg(feature = "sqlite")]
 pub(crate) use sqlite::snapshot::ConversationSnapshot;
 
-/// How many of a conversation's latest seqs are stored: months of a busy conversation. Older
-/// messages must be read from the cluster. A conversation with a decrypted message has no limit.
+/// How many of a conversation's latest seqs are stored. That covers months of a busy conversation.
+///
+/// Older messages must be read from the cluster. A conversation with a decrypted message has no
+/// limit.
 pub const MESSAGES_PER_CONVERSATION_MAX: u64 = 10_000;
 /// Default limit on stored messages over all conversations, about 200 MB at typical sizes. Above
 /// it, the SQLite store evicts the oldest tenth. Conversations with a decrypted message are neither
@@ -52,8 +55,8 @@ pub const MESSAGES_PER_CONVERSATION_MAX: u64 = 10_000;
 pub const STORED_MESSAGES_MAX: u64 = 200_000;
 /// How many refused messages are retained for display. Above it, the oldest is evicted.
 pub const REFUSED_MESSAGES_MAX: usize = 256;
-/// How many changes per conversation may wait for an acknowledgement; see [`Record::Change`]. Above
-/// it, the oldest is evicted.
+/// The maximum number of changes per conversation that are kept because their message may still be
+/// in the outbox; see [`Record::Change`]. Above the limit, the oldest is evicted.
 const EARLY_CHANGES_MAX: usize = 1_000;
 
 /// The user and device that a store belongs to.
@@ -77,7 +80,8 @@ pub enum CommitMode {
 /// What the key backup has to do for an encrypted message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyBackupMark {
-    /// The device cannot decrypt the message, so it looks for the message's entry.
+    /// The device cannot decrypt the message, so it looks for the message's plaintext in the
+    /// backup.
     Missing = 0,
     /// The device has the plaintext and has not uploaded it.
     Due = 1,
@@ -90,7 +94,7 @@ pub enum KeyBackupMark {
 }
 
 impl KeyBackupMark {
-    /// Whether the mark remains when the message is no longer stored.
+    /// Whether this mark is kept after its message has been removed from the store.
     pub fn outlives_message(self) -> bool {
         matches!(self, KeyBackupMark::Deleted | KeyBackupMark::Expired)
     }
@@ -153,13 +157,16 @@ pub enum Record {
     /// Applies a change received from a node. Changes arrive in order per conversation, but may be
     /// repeated.
     ///
-    /// A change can overtake the acknowledgement of its message, and is not sent again. So if its
-    /// message is not stored, it is kept for [`Record::Sent`] until the conversation has no message
-    /// in the outbox.
+    /// A change to this device's message can arrive before that message's acknowledgement, and the
+    /// node does not send the change again. So if the changed message is not stored, the store
+    /// keeps the change, to apply it on [`Record::Sent`]. It is kept until the conversation has no
+    /// message in the outbox.
     Change(Box<frames::Change>),
-    /// Notes that a channel's changes continue after `last_change`. Unless that is the last change
-    /// that was applied, deletes the channel's messages, which may have been edited or deleted.
-    /// Outbox messages, cursors and the order counter remain.
+    /// Notes that a channel's changes continue after `last_change`.
+    ///
+    /// If `last_change` is not the last change that was applied, changes were missed. The store
+    /// then deletes the channel's messages, which may have been edited or deleted. Outbox messages,
+    /// cursors and the order counter remain.
     ChannelHead {
         /// The channel's conversation.
         conversation: ConversationId,
@@ -186,7 +193,7 @@ pub enum Record {
     Skipped {
         /// The conversation that lacks the messages.
         conversation: ConversationId,
-        /// What is still missing.
+        /// The range that is still missing, or `None` if no messages are missing any more.
         range: Option<SkippedRange>,
     },
     /// Sets a conversation's change cursor.
@@ -202,30 +209,33 @@ pub enum Record {
     DeliveryStatus {
         /// The conversation that the status applies to.
         conversation: ConversationId,
-        /// Every other member has received them up to this seq.
+        /// Every other member has received this user's messages up to this seq.
         delivered: Seq,
-        /// Every other member has read them up to this seq, except those in `unreadable`.
+        /// Every other member has read this user's messages up to this seq, except those in
+        /// `unreadable`.
         read: Seq,
         /// The messages that a member could not decrypt.
         unreadable: UnreadableRanges,
     },
-    /// Fills a [missing](KeyBackupMark::Missing) message from the key backup, if its sender and
-    /// message id match the entry. Never creates a message.
+    /// Fills in the content of a [missing](KeyBackupMark::Missing) message from its key backup
+    /// entry, if the sender and message id match. It never creates a message.
     Restored {
         /// The message.
         id: CanonicalId,
         /// The decrypted entry.
         entry: Box<frames::BackedUpMessage>,
     },
-    /// Notes that the key backup has done what a mark asked for: a due message becomes uploaded, and
-    /// the mark of a deletion or expiry is removed. Does nothing if the mark has changed since.
+    /// Notes that the backup work which `mark` asked for is done. A `Due` mark becomes `Uploaded`,
+    /// and a `Deleted` or `Expired` mark is removed. Does nothing if the message's mark has changed
+    /// since.
     KeyBackupSynced {
         /// The message.
         id: CanonicalId,
         /// The mark that was handled.
         mark: KeyBackupMark,
     },
-    /// Makes all uploaded messages due again, because the key backup was replaced or deleted.
+    /// Marks all uploaded messages as due for upload again, because the key backup was replaced or
+    /// deleted.
     KeyBackupReset,
     /// Sets the resume token for the next connection.
     ResumeToken(String),
@@ -334,7 +344,8 @@ pub struct ConversationProgress {
     pub changes_confirmed: u64,
     /// The latest delivery status of this user's messages, as `(delivered, read)`.
     pub status: (Seq, Seq),
-    /// The messages that a member could not decrypt, whatever `status` says.
+    /// The messages that a member could not decrypt. They do not count as read, even if `status`
+    /// covers them.
     pub unreadable: UnreadableRanges,
     /// The messages that a node has skipped, and that were neither fetched nor marked as read.
     pub skipped: Option<SkippedRange>,
@@ -356,8 +367,8 @@ pub struct SkippedRange {
     pub last: Seq,
 }
 
-/// The latest stored message of a conversation that has a chain value. The client compares it with
-/// the cluster to detect a rewritten history.
+/// The latest of a conversation's stored messages that has a hash chain value. The client compares
+/// it with the cluster to detect a rewritten history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChainHead {
     /// The conversation that holds the message.
@@ -382,7 +393,8 @@ pub struct StoredConversation {
     /// How far all other members have received and read this user's messages, as
     /// `(delivered, read)`.
     pub status: (Seq, Seq),
-    /// The messages that a member could not decrypt, whatever `status` says.
+    /// The messages that a member could not decrypt. They do not count as read, even if `status`
+    /// covers them.
     pub unreadable: UnreadableRanges,
     /// The number of outbox messages for this conversation.
     pub pending: usize,
@@ -393,10 +405,12 @@ pub struct StoredConversation {
 pub struct StoredPage {
     /// The messages, in ascending order of seq.
     pub messages: Vec<frames::Message>,
-    /// Whether the messages have no gaps and reach up to the requested `before` or, without one,
-    /// to the delivery cursor or the latest head, whichever is later. Missing messages
-    /// were never delivered to this device, were discarded or have expired; read them from the
-    /// cluster.
+    /// Whether the page is complete: its messages have no gaps, and they reach the end of the
+    /// requested range.
+    ///
+    /// The range ends at the requested `before`. If none was given, it ends at the delivery cursor
+    /// or at the latest head that a node has announced, whichever is later. Missing messages were
+    /// never delivered to this device, were discarded or have expired; read them from the cluster.
     pub complete: bool,
 }
 
@@ -471,10 +485,12 @@ pub trait Store: Send + 'static {
     ) -> Result<Vec<ConversationId>, StoreError>;
 
     /// Returns the secrets of a conversation, except those whose name begins with the byte
-    /// [`SHOWN_PREFIX`]. There is one of those for each decrypted message.
+    /// [`SHOWN_PREFIX`].
     ///
-    /// The client calls this method and [`Store::has_secret`] on its async task, so they should take
-    /// no longer than a lookup in an index.
+    /// Those are left out because there is one for each decrypted message.
+    ///
+    /// The client calls this method and [`Store::has_secret`] on its async task, so they should
+    /// take no longer than a lookup in an index.
     ///
     /// # Errors
     /// [`StoreError`] if the store cannot be read. The client then stops.

@@ -36,7 +36,8 @@ pub(crate) use keys::{KeysAccess, KeysCommand};
 pub(crate) use store_writer::StoreQuery;
 use store_writer::{StoreWriter, WriteBatch};
 
-/// Commands handled per loop iteration, so that their frames share one write.
+/// The maximum number of commands that are handled in one loop iteration. Batching them lets their
+/// frames share one write.
 const COMMAND_BATCH_MAX: usize = 64;
 
 /// A request from the application to the client task.
@@ -80,7 +81,8 @@ pub(crate) enum Command {
         conversation: ConversationId,
         number: u64,
     },
-    /// An entry of the list says that the user has deleted these messages for themselves.
+    /// Discards stored messages that, according to the conversation's list entry, the user has
+    /// deleted for themselves.
     DiscardCleared {
         conversation: ConversationId,
         up_to: u64,
@@ -261,7 +263,8 @@ impl ClientTask {
                 let ticket = self.register_reply(PendingReply::Sent(reply));
                 let accepted = self.core.send(now, ticket, conversation, *request);
                 records.into_iter().filter(|_| accepted).for_each(|it| self.core.record(it));
-                // If the message was not accepted, the caller sees the channel close.
+                // If the outbox did not accept the message, `durable` is dropped, and the caller
+                // sees its channel close.
                 if let Some(durable) = durable.filter(|_| accepted) {
                     self.store_writer.notify_when_durable(durable);
                 }
@@ -397,18 +400,21 @@ impl ClientTask {
                 }
                 Action::Resolve(hosts, kind) => {
                     let found = self.connect.resolve(hosts);
-                    // Earlier announcements are outdated.
+                    // Cancel the lookups in flight. They are for addresses that this announcement
+                    // replaces.
                     self.lookups.clear();
                     self.lookups.push(Box::pin(async move { (found.await, kind) }));
                 }
                 Action::SetNodes(nodes) => {
-                    // Lookups in flight predate these addresses.
+                    // Cancel the lookups in flight, because they are for older addresses than
+                    // these.
                     self.lookups.clear();
                     self.connect.set_nodes(&nodes);
                 }
                 Action::ReadHeads => {
                     self.compare_chain_heads().await;
-                    // The core may have queued more actions, which must not precede their records.
+                    // The core may have queued more actions. Persist their records before those
+                    // actions are performed.
                     self.persist().await;
                 }
                 Action::RefreshToken(old) => self.refreshes.push(self.connect.refresh(old)),
@@ -425,7 +431,8 @@ impl ClientTask {
     /// Writes this iteration's records to the store. This precedes all actions, so nothing leaves
     /// the client that the store does not reflect.
     async fn persist(&mut self) {
-        // Handling a conflict or dropping a relation produces more records, which cannot conflict.
+        // Loop, because handling a conflict or dropping a relation produces more records to write.
+        // Those records cannot cause another conflict.
         loop {
             if let Err(error) = self.core.record_secrets() {
                 self.store_writer.discard();
@@ -495,9 +502,11 @@ impl ClientTask {
         }
     }
 
-    /// Persists the last records, closes the connections, and delivers the remaining events while
-    /// the application still receives them. The inbox ends only after the store is closed and the
-    /// nodes have been told.
+    /// Persists the last records, closes the connections, and delivers the remaining events as long
+    /// as the application reads them.
+    ///
+    /// The inbox closes only after the store is closed and the nodes have been told that the
+    /// connections are closing.
     async fn shut_down(mut self) {
         self.commands.close();
         self.persist().await;

@@ -10,11 +10,14 @@ use crate::search::StoredQuery;
 use crate::store::{Store, StoreError, StoredConversation, StoredPage};
 use crate::{EncryptionStatus, relations};
 
-/// How many more messages are read at least, when relations took the place of some in a page.
+/// Relations do not count towards a page's limit, so a page that contains some is read again with
+/// more messages. This is the minimum number of extra messages.
 const REREAD_MESSAGES_MIN: usize = 16;
 
-/// A page with the relations to its messages. They are applied in a second step, because that needs
-/// the device's keys, which a read of the store does not have.
+/// A page of messages, together with the edits and reactions (relations) that target them.
+///
+/// The relations are applied in a second step, because that needs the device's keys, which are not
+/// available during a store query.
 pub(crate) struct UnfoldedPage {
     page: StoredPage,
     relations: Vec<frames::Message>,
@@ -36,7 +39,8 @@ pub(crate) fn page(
     limit: usize,
 ) -> Result<UnfoldedPage, StoreError> {
     let mut rows = limit;
-    // The number of rows doubles, so this ends at the oldest stored message at the latest.
+    // Read more rows until the page has `limit` messages that are not relations. The number of rows
+    // doubles each time, so the loop ends at the latest when it reaches the oldest stored message.
     let page = loop {
         let page = store.history(conversation, before, rows)?;
         let shown = page
@@ -68,14 +72,17 @@ pub(crate) fn page(
 pub(crate) struct UnfoldedList(Vec<(StoredConversation, UnfoldedPage)>);
 
 impl UnfoldedList {
-    /// Returns the conversations. The last message of each is folded. It is never a relation, nor
-    /// plaintext in an encrypted conversation.
+    /// Returns the conversations, with edits and reactions applied to the last message of each.
+    ///
+    /// The last message is never itself an edit or a reaction. In an encrypted conversation, it is
+    /// never plaintext.
     pub(crate) fn fold(self, keys: Option<&Keyring>) -> Vec<StoredConversation> {
         let mut all = Vec::new();
         for (stored, newest) in self.0 {
             let mut newest = newest.fold(keys).messages.into_iter();
             let last_message = newest.find(|it| !EncryptionStatus::is_edit_or_reaction(it));
-            // A preview has no room to say that it was not encrypted.
+            // In an encrypted conversation, omit a plaintext last message, because a preview cannot
+            // show that the message was not encrypted.
             let last_message = last_message.filter(|it| {
                 EncryptionStatus::of(it) != EncryptionStatus::Plaintext
                     || encryption_status::is_deleted(it)
@@ -97,7 +104,7 @@ pub(crate) fn conversations(store: &mut dyn Store) -> Result<UnfoldedList, Store
     Ok(UnfoldedList(all))
 }
 
-/// Returns the stored message with this id, not folded.
+/// Returns the stored message with this id, without its encrypted edits and reactions applied.
 pub(crate) fn message(
     store: &mut dyn Store,
     id: chat::CanonicalId,
@@ -129,7 +136,9 @@ pub(crate) fn change(
 }
 
 /// Returns the seqs from `first` to `last` of an encrypted conversation that `user` cannot read on
-/// this device. They include the messages that are not stored, unless those predate the encryption.
+/// this device.
+///
+/// Messages that are not stored count as unreadable, unless they predate the encryption.
 pub(crate) fn unreadable(
     store: &mut dyn Store,
     conversation: ConversationId,
@@ -158,7 +167,8 @@ pub(crate) fn unreadable(
     Ok(UnreadableRanges::covering(ranges))
 }
 
-/// Returns the stored messages whose text and file names contain all `words`, after [`StoredQuery`].
+/// Returns the stored messages whose text and file names match `query`; see [`StoredQuery`].
+///
 /// Returns none unless the conversation is encrypted, because the cluster searches the others.
 pub(crate) fn search(
     store: &mut dyn Store,
@@ -167,7 +177,8 @@ pub(crate) fn search(
 ) -> Result<Vec<frames::Message>, StoreError> {
     let is_encrypted =
         |message: &frames::Message| EncryptionStatus::of(message) != EncryptionStatus::Plaintext;
-    // Encryption is permanent, so the newest message shows it, unless that was deleted.
+    // Encryption is permanent, so the newest message shows whether the conversation is encrypted,
+    // unless that message was deleted.
     let newest = store.history(conversation, None, 1)?.messages;
     if !newest.iter().any(|it| is_encrypted(it) || encryption_status::is_deleted(it)) {
         return Ok(Vec::new());

@@ -48,7 +48,7 @@ impl TokenCallback {
             .map_err(|error| RestError::Unavailable(format!("the token callback failed: {error}")))
     }
 
-    /// Fetches a token, and returns its session as [`Credentials::of_jwt`] does.
+    /// Fetches a token, and builds credentials from it with [`Credentials::of_jwt`].
     pub(crate) async fn credentials(
         &self,
         rest: &RestClient,
@@ -60,8 +60,10 @@ impl TokenCallback {
 }
 
 impl Credentials {
-    /// Asks the cluster for the user and the device of a token, which must be those of `old`.
-    /// `rest` must send `installation`.
+    /// Builds credentials from a JWT by asking the cluster for its user and device. If `old` is
+    /// given, they must be the same as in `old`.
+    ///
+    /// `rest` must be set up to send `installation` with its requests.
     pub(crate) async fn of_jwt(
         access_token: String,
         rest: &RestClient,
@@ -75,14 +77,17 @@ impl Credentials {
         let (Some(device), Some((user, expires_at))) = (device, claims) else {
             return Err(RestError::Unavailable("the token has no session".to_owned()));
         };
-        // Retries are recognised by device, so another one could store a message twice.
+        // The cluster recognises retries by device, so switching to another device could store a
+        // message twice.
         if old.is_some_and(|old| old.user != user || old.device != device) {
             let detail = "the token callback returned a token of another user or device";
             return Err(RestError::InvalidConfig(detail.to_owned()));
         }
         let refresh_token = String::new();
         let expires_at = Some(expires_at);
-        // A cluster of 0.2 ignores the id. Sending it on would change the device when that upgrades.
+        // A cluster of version 0.2 ignores the installation id, and so reports a device that is not
+        // derived from it. Drop the id in that case: if the client kept sending it, the device
+        // would change when the cluster is upgraded.
         let installation_id = installation.filter(|id| id.device(&user) == device).cloned();
         Ok(Credentials { user, device, access_token, refresh_token, expires_at, installation_id })
     }
@@ -94,8 +99,8 @@ impl fmt::Debug for TokenCallback {
     }
 }
 
-/// Returns the user and the expiry of a JWT. `user` is the node's answer, since it may take the user
-/// from another claim than `sub`.
+/// Returns the user and the expiry of a JWT. `user` is the user that the node reported, which is
+/// needed because the node may take the user from a claim other than `sub`.
 fn read_claims(token: &str, user: Option<&str>) -> Option<(UserId, Timestamp)> {
     let json = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
     let claims: Claims = proto::json::from_slice(&json).ok()?;

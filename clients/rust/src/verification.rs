@@ -48,7 +48,8 @@ pub enum IdentityError {
     /// The number is not the current safety number. The contact was not verified.
     #[error("this is not the current safety number: request it again and compare it")]
     NotCurrent,
-    /// An identity has the latest time that is possible, so no reset can replace it.
+    /// An existing identity has the highest possible creation time, so a reset cannot create a
+    /// later one to replace it.
     #[error("another of your devices blocks a reset: sign out the devices that you do not know")]
     ResetBlocked,
     /// The device has stored the change, but the cluster has not accepted it in time. The client
@@ -86,13 +87,14 @@ impl Client {
     /// An [`IdentityError`] if the cluster cannot be asked, or has not accepted the device's keys.
     pub async fn identity_status(&self) -> Result<IdentityStatus, IdentityError> {
         self.read_devices(&self.user).await?;
-        // Other devices accept the code, or the approval, only once the key package shows it.
+        // Wait until the key package is published. Other devices accept this device's approval
+        // code, or its approval, only once they can see it in the published key package.
         self.wait_until_published().await?;
         self.require_keys(|keys| keys.trust().status()).await
     }
 
     /// Waits until this device is approved, however long that takes. Asks the cluster every two
-    /// seconds until the future completes or is dropped, and outlasts outages.
+    /// seconds until the future completes or is dropped, and keeps trying during outages.
     ///
     /// # Errors
     /// An [`IdentityError`] if the client has stopped or the cluster refuses.
@@ -110,8 +112,9 @@ impl Client {
         }
     }
 
-    /// Gives the user's identity to their device that shows `code`, and waits until that device can
-    /// fetch it. **The user must read the code from a device of their own.**
+    /// Approves the user's device that shows `code`, by giving it the user's identity key. Waits
+    /// until that device can fetch the key. **The user must read the code from a device of their
+    /// own.**
     ///
     /// # Errors
     /// [`IdentityError::WrongCode`], [`IdentityError::NotApproved`], or another [`IdentityError`].
@@ -133,8 +136,10 @@ impl Client {
         self.wait_until_published().await
     }
 
-    /// Waits until the cluster has this device's newest key package, and the key backup its
-    /// identity and verifications. A short-lived process calls this before it stops the client.
+    /// Waits until the cluster has this device's newest key package, and until the key backup has
+    /// the device's identity and verifications.
+    ///
+    /// A short-lived process calls this before it stops the client.
     ///
     /// # Errors
     /// [`IdentityError::NotPublished`], or another [`IdentityError`].
@@ -172,8 +177,8 @@ impl Client {
         Ok(self.change_keys(move |keys| keys.verify(&devices, &number, now_ms)).await??)
     }
 
-    /// Removes the verification of `contact`, if there is one. Messages that waited for it are then
-    /// encrypted for all devices, approved or not.
+    /// Removes the verification of `contact`, if there is one. Messages that were paused because of
+    /// that verification are then encrypted for all devices, approved or not.
     ///
     /// # Errors
     /// An [`IdentityError`] if the client has no keys or has stopped.
@@ -182,9 +187,11 @@ impl Client {
         self.change_trust(move |trust| trust.unverify(&contact, entropy::unix_time_ms())).await
     }
 
-    /// Returns the state of `member` in the conversation. Show the conversation as verified only if
-    /// also nobody [pauses](Client::paused_by) it, and no [warning](Client::device_warnings) names
-    /// the own user.
+    /// Returns the verification state of `member` in the conversation.
+    ///
+    /// That state alone is not enough to show the conversation as verified. Do so only if, in
+    /// addition, nobody [pauses](Client::paused_by) it and no [warning](Client::device_warnings)
+    /// names this client's own user.
     ///
     /// # Errors
     /// [`RequestError::Stopped`] if the client has stopped.
@@ -213,8 +220,10 @@ impl Client {
         Ok(users.unwrap_or_default())
     }
 
-    /// Returns the unapproved devices that have been in a verified conversation, in the name of a
-    /// verified contact or of this user: at most 16 for each. They may have sent messages.
+    /// Returns the unapproved devices that have been in a verified conversation, claiming to belong
+    /// to a verified contact or to this user.
+    ///
+    /// At most 16 are returned for each user. These devices may have sent messages.
     ///
     /// A warning ends when the device turns out to be approved, or when the user dismisses it, or
     /// verifies or unverifies the contact. Removing the device does not end it.
@@ -225,8 +234,8 @@ impl Client {
         Ok(self.with_keys(|keys| keys.trust().warnings()).await?.unwrap_or_default())
     }
 
-    /// Ends the warnings about the devices of `user`. One that still pauses a conversation is
-    /// recorded again.
+    /// Ends the warnings about the devices of `user`. If a device still pauses a conversation, its
+    /// warning is recorded again.
     ///
     /// # Errors
     /// An [`IdentityError`] if the client has no keys or has stopped.

@@ -167,7 +167,7 @@ impl Fixture {
         self.write(ServerFrame::HistoryPage(page)).await;
     }
 
-    /// Returns the seqs in the store, and whether the store calls them complete.
+    /// Returns the seqs in the store, and whether the store reports that page as complete.
     async fn stored(&self) -> (Vec<u64>, bool) {
         let page = self.client.stored_history(channel(), None, 100).await.expect("a store");
         (page.messages.iter().map(|message| message.seq).collect(), page.complete)
@@ -190,7 +190,8 @@ async fn delivery_skips_to_the_head_and_only_read_markers_are_confirmed() {
     let cursors = fixture.client.confirm(channel(), Seq(901), false).await.expect("confirmed");
     assert_eq!(cursors.delivered, Seq(901));
 
-    // A history read or any other confirmation would be written before the read marker.
+    // If the client sent a history read or any other confirmation, that would arrive before the
+    // read marker and fail the test.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let client = fixture.client.clone();
     tokio::spawn(async move { client.confirm(channel(), Seq(901), true).await });

@@ -380,8 +380,8 @@ async fn stop_closes_the_inbox_and_fails_later_sends() {
     assert!(drained.is_ok(), "the stream ends");
 }
 
-/// The client's receipts match what the cluster stored, while the nodes become unresponsive in
-/// turn.
+/// The nodes become unresponsive one after another. The client's receipts must still match what the
+/// cluster stored.
 #[tokio::test(start_paused = true)]
 async fn repeated_node_outages_lose_no_message() {
     let cluster = FakeCluster::default();

@@ -198,8 +198,9 @@ async fn client_follows_a_redirect_to_a_host_name() {
     check_redirect(|next| format!("localhost:{}", next.port())).await;
 }
 
-/// The only configured node redirects the client to another node, whose address `format_address`
-/// renders, and then stops.
+/// Checks that the client follows a redirect. The only configured node redirects the client to
+/// another node, and then stops. `format_address` formats the other node's address for the
+/// `GoAway`.
 async fn check_redirect(format_address: impl Fn(SocketAddr) -> String) {
     let (ca, _) = CertificateAuthority::create("test").expect("created");
     let stored = StoredIds::default();

@@ -26,7 +26,8 @@ use transport::FramedConnection;
 use crate::channels::TestConnector;
 
 const STEP_TIME: Duration = Duration::from_millis(100);
-/// How many steps' time a client may take to connect, or to stop asking for history.
+/// The maximum time, in multiples of `STEP_TIME`, that a client may take to connect or to stop
+/// asking for history.
 const ROUNDS_MAX: usize = 100;
 const MESSAGE_TIME: u64 = 1_000;
 const CHANGE_TIME: u64 = 2_000;
@@ -95,7 +96,8 @@ fn number(word: &str) -> u64 {
 /// A running client.
 struct Device {
     client: Client,
-    /// The step `open` hands it to the screen's messenger.
+    /// The client's inbox, until the script step `open` hands it to the messenger that feeds
+    /// `screen`.
     inbox: Option<Inbox>,
     screen: Option<Screen>,
     dials: mpsc::Receiver<FramedConnection>,
@@ -182,7 +184,8 @@ struct Screen {
 }
 
 impl Screen {
-    /// It reads updates only when a script looks, so it is also a slow listener.
+    /// Applies the pending updates. This is only called when a script inspects the screen, so it
+    /// also tests a slow listener.
     fn refresh(&mut self) -> &Screen {
         while let Some(Some(update)) = self.updates.next().now_or_never() {
             update.diffs.into_iter().for_each(|diff| diff.apply(&mut self.items));
@@ -209,7 +212,7 @@ fn describe_row(item: &TimelineItem) -> String {
     }
 }
 
-/// The node that a script plays.
+/// A fake node that behaves as the script says.
 #[derive(Default)]
 struct ScriptedNode {
     is_online: bool,
@@ -320,7 +323,7 @@ impl ScriptedNode {
         })
     }
 
-    /// Returns the frame of a step that sends exactly one.
+    /// Returns the frame for a script step that makes the node send exactly one frame.
     fn frame(&mut self, words: &[&str], at_ms: u64) -> ServerFrame {
         let conversation = conversation_bytes();
         match *words {
@@ -538,7 +541,8 @@ impl Replay {
                 Some(connection) = self.device.dials.recv() => {
                     if self.node.is_online && self.node.connection.is_none() {
                         self.node.set_connection(Some(connection));
-                        // The time of a dial is random, so leave time for the first requests.
+                        // The client dials after a random delay, possibly just before the time is
+                        // up. Extend the time so that it can send its first requests.
                         end = end.max(tokio::time::Instant::now() + STEP_TIME);
                     }
                 }
@@ -552,7 +556,8 @@ impl Replay {
         }
     }
 
-    /// Returns the words that an `expect` step must have.
+    /// Returns the client's actual state for `subject`, as the words that an `expect` step is
+    /// compared with.
     async fn observe(&mut self, subject: &str) -> Vec<String> {
         let client = &self.device.client;
         match subject {

@@ -50,7 +50,7 @@ struct Message {
     message_id: String,
     body: ByteBuf,
     signer: Option<Signer>,
-    /// Only of a downloaded message.
+    /// Set only for a message that was downloaded from the backup.
     #[serde(skip_deserializing)]
     shown_name: String,
 }
@@ -74,7 +74,8 @@ impl Device {
         let key = backup_key(keys)?;
         let mut entries = Vec::new();
         for message in from_js::<Vec<Message>>(messages)? {
-            // Version 0.2 kept a body as its sender had encoded it.
+            // Skip a body that fails to decode. That can happen because version 0.2 stored a body
+            // exactly as its sender had encoded it.
             let Ok(body) = MessageBody::decode(message.body.as_slice()) else { continue };
             let mut signer = message.signer.as_ref().map(Signer::to_frame).transpose()?;
             signer.iter_mut().for_each(|it| self.keys.recheck_signer(&message.sender, it));

@@ -1,4 +1,5 @@
-//! The exported object, its storage, and what it reports after each batch of calls.
+//! The `Device` object that is exported to JavaScript, its storage, and what it reports after each
+//! batch of calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,7 @@ pub struct Device {
     /// The requests in flight, by their number.
     pub(crate) requests: BTreeMap<u32, KeyRequest>,
     pub(crate) last_request: u32,
-    /// The conversations that calls have named since the last `finishBatch`.
+    /// The conversations that any call has referred to since the last `finishBatch`.
     touched: BTreeSet<ConversationId>,
     reported_trust: Option<u64>,
 }
@@ -102,7 +103,8 @@ impl Device {
     pub fn load(&mut self, id: &str, rows: JsValue) -> Result<()> {
         let id = self.touch(id)?;
         self.source.lock().conversations.insert(id, secrets(rows)?);
-        // Any question makes the keyring take the secrets.
+        // Any query about the conversation makes the keyring load the staged secrets. The result is
+        // not needed.
         self.keys.has_keys(id);
         Ok(())
     }
@@ -198,7 +200,8 @@ impl Device {
 }
 
 impl Device {
-    /// Parses a conversation's id, and has the next `finishBatch` report its status.
+    /// Parses a conversation's id, and marks the conversation so that the next `finishBatch`
+    /// reports its status.
     pub(crate) fn touch(&mut self, id: &str) -> Result<ConversationId> {
         let id = parse(id)?;
         self.touched.insert(id);

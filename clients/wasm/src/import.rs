@@ -1,4 +1,5 @@
-//! Calls that take over a browser store of version 0.2. See [`e2ee::browser_0_2`].
+//! Calls that import the keys from a browser store that version 0.2 wrote. See
+//! [`e2ee::browser_0_2`].
 
 use chat::UserId;
 use e2ee::DeviceKey;

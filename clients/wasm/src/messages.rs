@@ -145,7 +145,8 @@ impl Device {
     #[wasm_bindgen(js_name = handshakeAccepted)]
     pub fn handshake_accepted(&mut self, id: &str, message_id: &str, seq: f64) -> Result {
         let id = self.touch(id)?;
-        // If the commit cannot be merged, the next message makes the device join again.
+        // Ignore an error. If the commit cannot be merged, the device joins the MLS group again
+        // when the next message arrives.
         let _ = self.keys.on_handshake_accepted(id, message_id, seq as u64);
         to_js(&user_devices(self.keys.take_new_devices(id)))
     }

@@ -12,7 +12,7 @@ use wasm_bindgen::prelude::*;
 use crate::device::Device;
 use crate::values::{Peer, Result, from_js, time, user};
 
-/// Each kind of request sets some of the fields.
+/// A key request in the form that JavaScript receives. Which fields are set depends on `kind`.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Request {
@@ -26,7 +26,7 @@ pub struct Request {
     needs_identity: bool,
 }
 
-/// Each kind of response sets some of the fields.
+/// A response in the form that JavaScript passes in. Which fields are set depends on its kind.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Response {
@@ -48,7 +48,7 @@ struct Package {
 }
 
 impl Response {
-    /// Leaves out the packages whose publisher a node has given a malformed name.
+    /// Returns the key packages, except those for which the node gave a malformed publisher name.
     fn packages(&self) -> Vec<(DeviceIdentity, Vec<u8>)> {
         let convert = |it: &Package| {
             let user = UserId::parse(&it.user).ok()?;
@@ -86,7 +86,7 @@ impl Response {
     }
 }
 
-/// Converts a response of the kind `devices` that the application has asked for.
+/// Converts a `devices` response that was requested by the application instead of by the keyring.
 pub fn device_list(response: JsValue) -> Result<DeviceList> {
     let response: Response = from_js(response)?;
     Ok(response.devices(&user(&response.user)?))
@@ -100,9 +100,10 @@ impl Device {
         if let KeyRequest::FetchGroupInfo(id) | KeyRequest::FetchRoster(id, ..) = &request {
             self.touch_id(*id);
         }
-        // A node chooses the types of these fields too.
+        // Parsing can fail, because the node controls not only the values in the response but also
+        // their types.
         let response = from_js::<Response>(response).unwrap_or_default().convert(&request);
-        // After an unusable response, the keyring tries again by itself.
+        // Ignore an error. If the response is unusable, the keyring repeats the request by itself.
         let _ = self.keys.handle_response(time(now), &request, response);
     }
 }

@@ -1,7 +1,8 @@
-//! Hands the keyring the secrets that the SDK has read for it.
+//! Supplies the keyring with the stored secrets that the SDK has read for it.
 //!
-//! IndexedDB is asynchronous, and a call into WebAssembly cannot wait. So the SDK reads a
-//! conversation's secrets before the first call that names it.
+//! The keyring cannot read them itself, because IndexedDB is asynchronous and a call into
+//! WebAssembly cannot wait. So the SDK reads a conversation's secrets before the first call that
+//! refers to that conversation.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,8 +18,12 @@ use crate::values::{Result, failure, from_js};
 #[derive(Default)]
 pub struct Staged {
     pub conversations: BTreeMap<ConversationId, Vec<Secret>>,
-    /// The records of a shown message that the keyring has asked for. Their names are known only
-    /// after decrypting, so the keyring is told that they do not exist, and the SDK then looks them up.
+    /// The names of the records that the keyring has asked for, to check whether a message was
+    /// already shown.
+    ///
+    /// The SDK cannot read these records in advance, because their names are known only after
+    /// decryption. So the keyring is told that they do not exist, and the SDK looks them up
+    /// afterwards.
     pub asked_for: Vec<String>,
 }
 

@@ -18,7 +18,7 @@ struct OwnDevice {
 #[derive(Serialize)]
 struct Contact {
     user: String,
-    /// Each as the device's id, a slash and its key.
+    /// The approved devices. Each is written as the device's id, a slash and its key.
     approved: Vec<String>,
 }
 

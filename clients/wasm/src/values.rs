@@ -1,4 +1,4 @@
-//! Conversions of the values that many calls have.
+//! Converts the values that many calls share between their JavaScript and Rust forms.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use wasm_bindgen::JsValue;
 
-/// The error is thrown. A string is a bug or a failed store, and an object a [`Refusal`].
+/// The result of an exported call. An error is thrown as a JavaScript exception. If it is a string,
+/// it means a bug or a failure of the store. If it is an object, it is a [`Refusal`].
 pub type Result<T = JsValue> = std::result::Result<T, JsValue>;
 
 /// An error for the user. The SDK chooses its text by the code.
@@ -69,12 +70,13 @@ impl Peer {
         Peer { kind: kind.to_owned(), name: name.to_owned() }
     }
 
-    /// Returns the receiver and the group of a message, of which one is empty.
+    /// Returns the receiver and group fields for a message to this peer. One of the two is empty.
     pub fn into_names(self) -> (String, String) {
         if self.kind == "group" { (String::new(), self.name) } else { (self.name, String::new()) }
     }
 
-    /// A name that is invalid, as a node may send, addresses nobody.
+    /// Returns the target of a send. A node may send an invalid name, in which case the target
+    /// addresses nobody.
     pub fn target(&self, id: ConversationId) -> SendTarget {
         let target = if self.kind == "group" {
             GroupId::parse(&self.name).ok().map(SendTarget::Group)

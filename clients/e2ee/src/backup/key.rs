@@ -1,5 +1,8 @@
-//! The secrets that a user types, and the keys derived from them: a recovery key names and encrypts
-//! a backup, and an approval code a grant.
+//! Defines the secrets that a user types, and the keys derived from them.
+//!
+//! The keys derived from a recovery key identify and encrypt a key backup. The keys derived from an
+//! approval code identify and encrypt a *grant*, which is the message that passes the user's
+//! identity key to a newly approved device.
 
 use std::fmt;
 use std::str::FromStr;
@@ -66,7 +69,7 @@ pub struct ApprovalCode(pub(crate) [u8; ApprovalCode::BYTES]);
 impl ApprovalCode {
     pub(crate) const BYTES: usize = 15;
 
-    /// Returns the key of grants for this code. Its id is the approval id.
+    /// Returns the key that encrypts the grants for this code. The key's id is the approval id.
     pub(crate) fn key(&self) -> BackupKey {
         BackupKey {
             id: hex::encode(hkdf::<16>(&self.0, b"synod device approval v2 id")),
@@ -79,7 +82,8 @@ impl ApprovalCode {
         hex::encode(hkdf::<16>(&self.0, b"synod device approval v1 id"))
     }
 
-    /// Returns the proof that `approval_key` belongs to the device that shows this code.
+    /// Returns a MAC of `approval_key` under a key derived from this code. It proves that
+    /// `approval_key` belongs to the device that displays this code.
     pub(crate) fn mac(&self, approval_key: &[u8]) -> Vec<u8> {
         let key = hkdf::<32>(&self.0, b"synod device approval v2 mac");
         let mac = Crypto::default().hmac(SHA256, &key, approval_key);
@@ -107,7 +111,8 @@ impl FromStr for ApprovalCode {
     }
 }
 
-/// Writes a multiple of 5 bytes.
+/// Writes `bytes` as groups of base32 characters, separated by dashes. The length of `bytes` must
+/// be a multiple of 5.
 fn write_base32(bytes: &[u8], out: &mut fmt::Formatter<'_>) -> fmt::Result {
     let bit = |index: usize| usize::from((bytes[index / 8] >> (7 - index % 8)) & 1);
     for position in 0..bytes.len() * 8 / 5 {
@@ -134,7 +139,8 @@ fn parse_base32<const N: usize>(text: &str) -> Option<[u8; N]> {
     Some(std::array::from_fn(byte))
 }
 
-/// The keys derived from a recovery key or an approval code, which cannot be computed from them.
+/// The keys derived from a recovery key or an approval code. The original secret cannot be computed
+/// from these keys.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupKey {
     /// Names the backup in the cluster: 32 hexadecimal digits.
@@ -158,8 +164,10 @@ impl BackupKey {
         }
     }
 
-    /// Returns the nonce, the ciphertext and the tag. The result is valid only for this user and
-    /// entry id, so the cluster cannot move it.
+    /// Encrypts an entry, and returns the nonce, the ciphertext and the tag.
+    ///
+    /// The result decrypts only for this user and entry id, so the cluster cannot pass it off as
+    /// another user's entry or as an entry with another id.
     pub(crate) fn encrypt(
         &self,
         user: &UserId,

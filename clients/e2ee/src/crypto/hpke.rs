@@ -14,7 +14,8 @@ const KEM: KemAlgorithm = KemAlgorithm::DhKem25519;
 const KDF: KdfAlgorithm = KdfAlgorithm::HkdfSha256;
 const AEAD: AeadAlgorithm = AeadAlgorithm::Aes128Gcm;
 
-/// Returns HPKE in its base mode. It only ever gives [`Backend`] the three algorithms above.
+/// Returns an HPKE instance in base mode. It calls [`Backend`] only with X25519, HKDF-SHA256 and
+/// AES-128-GCM.
 pub(super) fn hpke() -> Hpke<Backend> {
     Hpke::new(Mode::Base, KEM, KDF, AEAD)
 }
@@ -80,7 +81,8 @@ impl HpkeCrypto for Backend {
         Library::aead_open(AEAD, key, nonce, aad, data)
     }
 
-    // The remaining methods serve only the KEMs that are not based on Diffie-Hellman.
+    // The remaining methods are needed only for KEMs that are not based on Diffie-Hellman, so they
+    // are not used with X25519.
     fn kem_key_gen_derand(_: KemAlgorithm, _: &[u8]) -> Result<KeyPair> {
         Err(Error::UnsupportedKemOperation)
     }

@@ -17,7 +17,8 @@ enum Op {
     SendAndCrash(usize),
     AddDevice(usize),
     RemoveMember,
-    /// Adds the member who was removed last: by this device, or else by the backend.
+    /// Adds back the member who was removed last. The given device adds them, or the backend does
+    /// if this is `None`.
     AddMember(Option<usize>),
     AdvanceTime,
 }

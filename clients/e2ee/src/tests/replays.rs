@@ -9,7 +9,8 @@ type Interruption = fn(&mut Simulation, usize);
 fn ben_has_read_one_message() -> (Simulation, [usize; 2]) {
     let mut world = Simulation::direct(&["anna", "ben"]);
     let [anna, ben] = ["anna", "ben"].map(|name| world.add_device(name));
-    // Both get their identities first, so that ben keeps the key package of the Welcome.
+    // Let both devices create their identities first. Otherwise ben would later replace the key
+    // package for which the Welcome is made.
     world.run_until_idle();
     world.enable_encryption(anna);
     world.enqueue(anna, "pay 100");

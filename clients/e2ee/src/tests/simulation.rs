@@ -31,7 +31,8 @@ impl LogEntry {
     }
 }
 
-/// Alters a handshake, given the GroupInfo of the one before it.
+/// A function that alters a handshake. Its second argument is the GroupInfo of the previous
+/// handshake.
 pub(super) type Tampering = fn(&mut Handshake, &[u8]);
 
 type Rows = BTreeMap<(Option<ConversationId>, Vec<u8>), Vec<u8>>;
@@ -56,7 +57,7 @@ impl SecretStore {
             .expect("the stored secrets are intact")
     }
 
-    /// Stores the keyring's changes, and returns the bytes of their names and values.
+    /// Stores the keyring's changes, and returns the total size of their names and values in bytes.
     pub(super) fn save(&self, keys: &mut Keyring) -> usize {
         let mut bytes = 0;
         for SecretChange { conversation, name, value } in keys.take_changes().expect("readable") {
@@ -100,18 +101,18 @@ struct TestDevice {
 
     /// Number of log entries that the device has processed.
     cursor: usize,
-    /// The messages that were sent while its user was no member.
+    /// The number of messages that were sent while the device's user was not a member.
     missed: usize,
     /// The handshake that is in flight.
     handshake: Option<(MessageId, Body)>,
     received: Vec<Result<String, UnreadableReason>>,
-    /// The senders of the handshakes that it found invalid.
+    /// The senders of the handshakes that the device found invalid.
     blamed: Vec<String>,
     /// The users of the devices that handshakes have announced.
     announced: Vec<String>,
-    /// The messages that it has decrypted, as it would store them.
+    /// The messages that the device has decrypted, in the form in which it would store them.
     decrypted: Vec<frames::Message>,
-    /// The bytes of all changes to its secrets so far.
+    /// The total size in bytes of all changes to the device's secrets so far.
     written_bytes: usize,
 }
 
@@ -119,7 +120,8 @@ pub(super) struct Simulation {
     id: ConversationId,
     recipient_for: fn(&str) -> SendTarget,
     members: BTreeSet<UserId>,
-    /// The length of the log when a user was added. They are sent none of those entries.
+    /// For each user who was added, the length of the log at that time. The user is sent none of
+    /// the entries before that point.
     joined_at: BTreeMap<UserId, usize>,
     log: Vec<LogEntry>,
     devices: Vec<TestDevice>,
@@ -262,7 +264,8 @@ impl Simulation {
         }
     }
 
-    /// Adds a member. The device `adder` gives them keys; without one, the backend has added them.
+    /// Adds the user `name` as a member. The device `adder` gives the user the keys. If `adder` is
+    /// `None`, the backend has added the user.
     pub(super) fn add_member(&mut self, name: &str, adder: Option<usize>) {
         assert!(self.members.insert(user(name)), "the user must be no member");
         self.last_change += 1;
@@ -637,7 +640,8 @@ impl Simulation {
         announced
     }
 
-    /// The device sends its next handshake, and the log stores it altered.
+    /// Makes the device send its next handshake, and alters the handshake with `tampering` before
+    /// the log stores it.
     pub(super) fn send_tampered(&mut self, index: usize, tampering: Tampering) {
         self.tampering = Some(tampering);
         while self.tampering.is_some() {
@@ -680,7 +684,8 @@ impl Simulation {
 }
 
 impl Simulation {
-    /// Like `send_next`, but the cluster ignores removed and signed-out devices.
+    /// Like `send_next`, but does nothing if the device's user was removed or the device is signed
+    /// out, because the cluster ignores such devices.
     pub(super) fn send_next_if_member(&mut self, index: usize) -> bool {
         self.is_member(index) && self.send_next(index)
     }
@@ -697,7 +702,8 @@ impl Simulation {
             let texts = self.texts(index);
             assert_eq!(texts.last().map(String::as_str), Some("the end"), "device {index}");
             let unreadable = self.unreadable(index);
-            // A returning device can be sent one message before it knows that its keys are old.
+            // If a user was removed and added again, their device can receive one message before it
+            // learns that its keys are out of date. It cannot decrypt that message.
             let has_returned = self.joined_at.contains_key(&device.identity.user);
             let is_expected = |reason: &UnreadableReason| match reason {
                 UnreadableReason::BeforeJoining => true,

@@ -19,7 +19,8 @@ fn decrypted_message_changes_under_8_kb_in_a_group_of_100() {
         while world.serve_request(reader) | world.send_next(reader) {}
         for sender in senders {
             world.deliver_whole_log(sender);
-            // In the first round the reader derives the sender's keys, in the second it has them.
+            // Measure two rounds. In the first, the reader has to derive the sender's keys. In the
+            // second, it already has them.
             for sizes in &mut sizes {
                 world.deliver_whole_log(reader);
                 world.force_send(sender, "hello");
@@ -30,7 +31,8 @@ fn decrypted_message_changes_under_8_kb_in_a_group_of_100() {
         }
     }
     assert_eq!(world.texts(reader).len(), 16);
-    // The random keys decide where a value is cut into pieces, so one message can be an outlier.
+    // Where a value is cut into pieces depends on the random keys in it, so a single message can
+    // cause an unusually large write. The average therefore has a tighter bound than each message.
     for sizes in sizes {
         assert!(sizes.iter().sum::<usize>() / sizes.len() < 8000, "{sizes:?}");
         assert!(sizes.iter().all(|bytes| *bytes < 16_000), "{sizes:?}");

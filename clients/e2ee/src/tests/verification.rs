@@ -266,7 +266,8 @@ fn used_approval_code_does_not_open_the_grant_that_the_node_has_kept() {
     let grant = world.published_extension(ben).grants.remove(0);
     let identity = world.change_trust(ben, |trust| trust.entries_to_upload()).remove(0).1;
 
-    // The code opens the outer layer. The inner one needs a key that the tablet never showed.
+    // The approval code decrypts only the grant's outer layer. The inner layer needs a key that the
+    // tablet never showed.
     let inner = code.key().decrypt(&user("ben"), "grant", &grant).expect("the code is right");
     let has_private_key = |bytes: &[u8]| bytes.windows(32).any(|it| it == identity.private_key);
     assert!(!has_private_key(&inner));
@@ -323,7 +324,7 @@ fn message_is_marked_until_its_signer_is_approved() {
     world.settle();
     assert!(world.marked_texts(anna).is_empty());
 
-    // The id of an approved device is not enough: its key counts.
+    // Having the id of an approved device is not enough. The device must also have the same key.
     let twin = world.add_twin(ben);
     world.force_join(twin, None);
     world.force_send(twin, "forged");
@@ -337,7 +338,8 @@ fn new_sign_in_keeps_the_identity_the_verifications_and_the_warnings_and_joins_a
     let number = world.safety_number(anna, "ben");
     let extra = join(&mut world, "ben");
     world.sign_out(extra);
-    // The first round removes the device, and the second ends the pause that it caused.
+    // The first call to `settle` removes the extra device from the group. The second ends the pause
+    // in sending that the device caused.
     world.settle();
     world.settle();
     world.with_keys(anna, |keys, _| assert_eq!(keys.unfinished(), []));
@@ -528,7 +530,8 @@ fn approved_devices_cannot_crowd_out_a_warning() {
     while world.deliver_next(anna) {}
     assert_eq!(world.warnings(anna).len(), 16);
     world.lookup_times(anna, 1);
-    // One warning stands for the devices that did not fit. The impostor now has room for its own.
+    // Two warnings remain. One represents all the devices that exceeded the limit on the number of
+    // warnings. The other is about the impostor, for which there is now space in the list.
     assert_eq!(world.warnings(anna), ["ben", "ben"]);
 }
 
@@ -549,7 +552,7 @@ fn device_polls_only_during_a_pause() {
     assert!(world.serve_request(tablet));
     world.force_join(tablet, None);
     while world.deliver_next(anna) {}
-    // The handshake also causes one lookup of the own user.
+    // The handshake also makes anna's device look up its own user once.
     assert_eq!(world.lookup_times(anna, 100), [1, 1, 2, 4, 8, 16, 32, 62, 92]);
     world.approve(ben, tablet);
     world.settle();

@@ -22,7 +22,7 @@ struct StoredContact {
 }
 
 impl TrustStore {
-    /// Takes note that version 0.1 has backed up a verification of `user`.
+    /// Records that the key backup contains a verification of `user` that version 0.1 made.
     pub fn merge_entry_of_0_1(&mut self, user: &UserId) {
         if !self.stored.contacts.contains_key(user) {
             self.merge_entry(user, &BackedUpIdentity { outdated: true, ..Default::default() });
@@ -30,7 +30,7 @@ impl TrustStore {
     }
 }
 
-/// Returns the verifications of version 0.1 as outdated ones.
+/// Returns the verifications that version 0.1 stored, each marked as outdated.
 pub(super) fn contacts(key_store: &KeyStore) -> Result<BTreeMap<UserId, Contact>, KeysError> {
     let Some(entry) = key_store.entry(CONTACTS_ENTRY) else { return Ok(BTreeMap::new()) };
     let mut contacts: BTreeMap<UserId, StoredContact> =

@@ -18,9 +18,11 @@ use crate::rest::encode_segment;
 
 /// Reads fail like [`AdminClient::get`], and changes like [`AdminClient::post`].
 impl AdminClient {
-    /// Imports whole JSON lines, each an [`ImportLine`](api_types::import::ImportLine). Send a large
-    /// file in parts of about a thousand lines, in order. After any error, the same lines can be sent
-    /// again. With the code `invalid_line`, `expected` is the number of the refused line, from 1.
+    /// Imports complete JSON lines, each an [`ImportLine`](api_types::import::ImportLine).
+    ///
+    /// Send a large file in parts of about a thousand lines, in order. After any error, the same
+    /// lines can be sent again. If the error has the code `invalid_line`, its `expected` field is
+    /// the number of the refused line, counted from 1.
     pub async fn import(&self, lines: Bytes) -> Result<ImportCounts, RestError> {
         self.rest.post_lines("/v1/admin/import", self.token.as_deref(), lines).await
     }
@@ -52,7 +54,8 @@ impl AdminClient {
         self.change(Method::DELETE, group_path(group), None).await
     }
 
-    /// Returns the members of any group that follow `after`, the `next` of the previous page.
+    /// Returns a page of the members of any group. To continue, pass the previous page's `next` as
+    /// `after`.
     pub async fn members(
         &self,
         group: &GroupId,
@@ -88,7 +91,7 @@ impl AdminClient {
         self.change(Method::DELETE, member_path(group, member), None).await
     }
 
-    /// Returns the open reports that follow `after`, the `next` of the previous page.
+    /// Returns a page of open reports. To continue, pass the previous page's `next` as `after`.
     pub async fn reports(&self, after: Option<String>) -> Result<ReportPage, RestError> {
         let path = format!("/v1/admin/reports?{}", query_string(&[("after", after)]));
         self.request(Method::GET, path, None).await

@@ -104,7 +104,7 @@ impl AdminClient {
         self.post(&["nodes", &node.to_string(), "state"], request).await
     }
 
-    /// Lets a node that is low on disk space use half of its reserve.
+    /// Lets a node that is low on disk space use half of the space that it keeps in reserve.
     pub async fn release_reserve(
         &self,
         node: u64,
@@ -151,7 +151,8 @@ impl AdminClient {
         self.post(&["repair"], request).await
     }
 
-    /// Returns the moves in progress and all that would follow.
+    /// Returns the rebalancing plan: the moves in progress, and all the moves that would follow
+    /// them.
     pub async fn plan(&self) -> Result<RebalancePlan, RestError> {
         self.get(&["plan"]).await
     }
@@ -225,7 +226,7 @@ impl AdminClient {
         self.post(&["token-keys"], request).await
     }
 
-    /// Returns the stages that a message passed on the responding node.
+    /// Returns the processing stages that a message went through on the responding node.
     pub async fn trace(&self, id: &str) -> Result<NodeTrace, RestError> {
         self.get(&["trace", id]).await
     }

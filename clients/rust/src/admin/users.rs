@@ -71,14 +71,15 @@ impl AdminClient {
         self.user_request(Method::DELETE, user, query, None).await
     }
 
-    /// Passes a user's data, as JSON lines, to `on_chunk`. A chunk may end within a line. After an
-    /// error, what was passed is incomplete.
+    /// Passes a user's data, as JSON lines, to `on_chunk`. A chunk may end within a line. If an
+    /// error occurs, the data passed so far is incomplete.
     pub async fn export_user(
         &self,
         user: &UserId,
         on_chunk: impl FnMut(&[u8]),
     ) -> Result<(), RestError> {
-        // A stream cannot fail over, so this read finds a node that responds.
+        // A streamed response cannot fail over to another node, so first make an ordinary read to
+        // find a node that responds.
         self.user(user).await?;
         let path = format!("/v1/admin/users/{}/export", encode_segment(user.as_str()));
         self.rest.fetch_stream(&path, self.token.as_deref(), on_chunk).await

@@ -1,6 +1,7 @@
 //! Sends edits and reactions in an encrypted conversation, as messages with a relation.
 //!
-//! The cluster cannot check them, so this module refuses what the other members would ignore.
+//! The cluster cannot validate an encrypted edit or reaction. This module therefore does so, and
+//! refuses any that the other members would ignore.
 
 use api_types::changes::AppliedChange;
 use api_types::scalars::ChangeId;
@@ -23,8 +24,11 @@ pub(super) struct RelationOp {
 }
 
 impl RelationOp {
-    /// Returns `None` for a deletion, which the cluster performs in any conversation, and for an edit
-    /// of more than the text, which it refuses in an encrypted one.
+    /// Returns `None` if `op` cannot be sent as a relation.
+    ///
+    /// That is the case for a deletion, which the cluster performs in any conversation. It is also
+    /// the case for an edit of more than the text, which the cluster refuses in an encrypted
+    /// conversation.
     pub(super) fn new(op: &MessageOp) -> Option<RelationOp> {
         let (kind, text) = match op {
             MessageOp::Edit(edit) if edit.metadata.is_empty() => {
@@ -48,7 +52,8 @@ impl Client {
             && self.mark_encrypted(target.conversation).await
     }
 
-    /// Whether `result` shows that the conversation is encrypted, and the client has keys to follow.
+    /// If `result` is a refusal which shows that the conversation is encrypted, records that in the
+    /// keyring. Returns true if it was recorded, which requires a client with encryption keys.
     pub(super) async fn learns_encryption(
         &self,
         conversation: ConversationId,
@@ -103,12 +108,15 @@ impl Client {
     /// Drops the unsent edits and reactions of a message that this device has deleted, without
     /// waiting for a node to deliver the deletion.
     pub(super) async fn drop_relations(&self, deleted: CanonicalId) {
-        // If the client has stopped, its next run drops them when it receives the deletion.
+        // The command fails if the client has stopped. The client's next run then drops the edits
+        // and reactions when it receives the deletion.
         let _ = self.commands.send(Command::Keys(KeysCommand::DropRelations(deleted))).await;
     }
 
-    /// Returns when an earlier call with this id was stored. Encrypting the change again would give
-    /// a different ciphertext, which the cluster refuses as a conflict.
+    /// If an earlier call with this `change_id` was stored, returns its timestamp.
+    ///
+    /// The change must not be encrypted again in that case. That would give a different ciphertext,
+    /// which the cluster refuses as a conflict.
     async fn earlier_attempt(
         &self,
         id: CanonicalId,
@@ -167,7 +175,8 @@ fn refusal(code: ProblemCode, detail: &str) -> RestError {
     refused(Problem { code, detail, ..Problem::default() })
 }
 
-/// Returns a refusal with the status that the REST API gives its code.
+/// Wraps `problem` in a refusal, with the HTTP status that the REST API uses for the problem's
+/// code.
 fn refused(problem: Problem) -> RestError {
     let status = problem.known_code().unwrap_or(ProblemCode::InvalidRequest).status();
     RestError::Refused { status, problem }

@@ -27,8 +27,9 @@ pub(crate) enum Action {
     Dial(ConnectionId, SocketAddr),
     /// Write an encoded frame.
     Write(ConnectionId, Bytes),
-    /// Write a read confirmation whose one unreadable range has all messages that may be encrypted.
-    /// First remove from that range the messages that the store shows to be readable.
+    /// Write a read confirmation. Its single unreadable range covers all messages that may be
+    /// encrypted, so the driver must first remove from that range the messages that the store shows
+    /// to be readable.
     ConfirmRead(ConnectionId, frames::Confirm),
     /// Close a connection, or cancel its dial. The core will not use it again.
     Close(ConnectionId),

@@ -75,13 +75,13 @@ impl ChangeTracker {
         }
     }
 
-    /// Whether a change up to `number` has not been delivered.
+    /// Whether any change up to and including `number` has not been delivered yet.
     pub(super) fn is_behind(&self, conversation: ConversationId, number: u64) -> bool {
         self.conversations.get(&conversation).map_or(0, |state| state.delivered) < number
     }
 
-    /// Continues a channel after change `number`, without the changes that are missing up to it.
-    /// The position moves backwards only if `rewind` is set.
+    /// Makes delivery of a channel's changes continue after change `number`, skipping any missing
+    /// changes up to that number. The position moves backwards only if `rewind` is set.
     pub(super) fn start_after(&mut self, conversation: ConversationId, number: u64, rewind: bool) {
         let state = self.conversations.entry(conversation).or_default();
         let start = if rewind { number } else { number.max(state.delivered) };
@@ -153,8 +153,8 @@ impl ChangeTracker {
         None
     }
 
-    /// Handles the response to a confirmation. A refused one is retried with the next change or on
-    /// the next connection.
+    /// Handles the response to a confirmation. If the cluster refused the confirmation, it is
+    /// retried when the next change is confirmed, or on the next connection.
     pub(super) fn on_response(
         &mut self,
         conversation: ConversationId,

@@ -1,8 +1,9 @@
 //! Sends this device's delivery and read confirmations to the cluster.
 //!
-//! Confirmations are cumulative, so only the highest is sent, with one in flight per conversation.
-//! For the same reason, a delivery confirmation stops before messages that a node has skipped. Only
-//! a read confirmation passes them.
+//! Confirmations are cumulative, so only the highest is sent, and at most one per conversation is
+//! in flight. A node may skip a long backlog instead of delivering it. Since a delivery
+//! confirmation covers all earlier messages, it must stop before any such skipped messages. Only a
+//! read confirmation may go past them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,7 +33,7 @@ pub(super) struct ConfirmationTracker {
     deadlines: BTreeSet<(Duration, Ticket, ConversationId)>,
     /// Conversations whose cursors have not been passed to the store yet.
     unpersisted: BTreeSet<ConversationId>,
-    /// The same for their skipped ranges.
+    /// Conversations whose skipped ranges have not been passed to the store yet.
     unpersisted_skips: BTreeSet<ConversationId>,
 }
 
@@ -68,7 +69,8 @@ impl ConfirmationTracker {
         self.dirty.insert(stored.conversation);
     }
 
-    /// Notes that a node skipped `range`. It is joined with an earlier one, to bound the state.
+    /// Notes that a node skipped the messages in `range` instead of delivering them. If the
+    /// conversation already has a skipped range, the two are merged into one, to bound the state.
     pub(super) fn skip(&mut self, conversation: ConversationId, range: SkippedRange) {
         let state = self.conversations.entry(conversation).or_default();
         let after = state.skipped.map_or(range.after, |earlier| earlier.after);
@@ -76,7 +78,7 @@ impl ConfirmationTracker {
         self.unpersisted_skips.insert(conversation);
     }
 
-    /// Narrows the skipped ranges by the messages of a frame.
+    /// Shrinks the skipped ranges, now that these messages have arrived in a frame.
     pub(super) fn on_fetched(&mut self, messages: &[frames::Message]) {
         let runs = messages.chunk_by(|earlier, later| {
             earlier.conversation == later.conversation && earlier.seq + 1 == later.seq
@@ -88,8 +90,8 @@ impl ConfirmationTracker {
         }
     }
 
-    /// Notes that the messages from `first` to `last` are no longer missing. That counts only if
-    /// they include an end of the skipped range.
+    /// Notes that the messages from `first` to `last` are no longer missing. The skipped range only
+    /// shrinks if these messages include one of its two ends; it is never split.
     pub(super) fn narrow_skipped(&mut self, conversation: ConversationId, first: Seq, last: Seq) {
         let Some(state) = self.conversations.get_mut(&conversation) else { return };
         let Some(mut range) = state.skipped else { return };
@@ -127,8 +129,8 @@ impl ConfirmationTracker {
         !self.dirty.is_empty()
     }
 
-    /// Resets a conversation whose history was rewritten. Its waiters are completed by their
-    /// deadline at the latest.
+    /// Resets a conversation whose history was rewritten. Requests that wait for a confirmation in
+    /// it keep waiting, and are completed at their deadline at the latest.
     pub(super) fn reset(&mut self, conversation: ConversationId) {
         if let Some(state) = self.conversations.get_mut(&conversation) {
             state.target = Cursors::default();
@@ -170,8 +172,8 @@ impl ConfirmationTracker {
         self.complete_acknowledged(conversation)
     }
 
-    /// Treats `cursors` as acknowledged without a request, for a channel. Returns the completions
-    /// of the waiters that this satisfies.
+    /// Treats `cursors` as acknowledged by the cluster without sending a request. This is used for
+    /// channels. Returns the completions of the waiters that this satisfies.
     pub(super) fn acknowledge(
         &mut self,
         conversation: ConversationId,
@@ -244,8 +246,9 @@ impl ConfirmationTracker {
                 let cursors = &mut state.confirmed;
                 cursors.delivered = cursors.delivered.max(Seq(response.delivered));
                 cursors.read = cursors.read.max(Seq(response.read));
-                // Otherwise a node that acknowledges less than was requested would cause endless
-                // retries.
+                // Treat everything that was requested as acknowledged. Otherwise, if a node
+                // acknowledged less than was requested, the client would resend the confirmation
+                // forever.
                 cursors.advance(in_flight);
                 let delivered = cursors.delivered;
                 self.narrow_skipped(conversation, Seq(1), delivered);
@@ -332,7 +335,8 @@ impl ConfirmState {
         self.target.advance(confirmation);
     }
 
-    /// Returns as much of `confirmation` as the cluster may be told.
+    /// Returns the part of `confirmation` that may be sent to the cluster. A delivery confirmation
+    /// must stop before any messages that a node has skipped.
     fn sendable(&self, confirmation: Confirmation) -> Confirmation {
         match self.skipped {
             Some(skipped) if !confirmation.read => {
@@ -355,8 +359,8 @@ impl ConfirmState {
         }
     }
 
-    /// Handles a permanent refusal. Returns the waiters that asked for at least as much; the
-    /// confirmations of the others are sent again.
+    /// Handles a permanent refusal. Returns the waiters that asked to confirm at least as much as
+    /// the refused request. The confirmations of the other waiters are sent again.
     fn on_refused(&mut self, in_flight: Confirmation) -> Vec<Waiter> {
         let refused = |waiter: &mut Waiter| {
             waiter.confirmation.seq >= in_flight.seq && waiter.confirmation.read == in_flight.read

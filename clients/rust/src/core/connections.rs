@@ -29,7 +29,8 @@ pub(super) enum RequestKind {
     ConfirmChanges(ConversationId),
     Read(Ticket),
     FillGap(ConversationId),
-    /// A request of the history check, with its id.
+    /// A request, with its id, that is part of checking whether a conversation's history was
+    /// rewritten.
     CheckHistory(u64),
 }
 
@@ -54,19 +55,25 @@ pub(super) struct Connection {
     min_rtt: Duration,
     /// When the last frame arrived, or when the connection stopped being idle.
     last_heard: Duration,
-    /// Whether a ping has been sent since then.
+    /// Whether a ping has been sent since `last_heard`.
     pinged: bool,
-    /// One side cannot read until this time, so silence and missing responses before it do not
-    /// count against the node.
+    /// The end of a grace period in which one side of the connection cannot read. Silence and
+    /// missing responses before this time do not count against the node.
     grace_until: Duration,
-    /// The grace period that this connection started with; zero for the first replacement of a
-    /// silent connection, and `None` if it replaced none.
+    /// The grace period that this connection was given at its start, in case the link is just slow.
+    ///
+    /// It is `None` if this connection did not replace a silent one. It is zero for the first
+    /// replacement, and grows if the replacements fall silent too.
     slow_link_grace: Option<Duration>,
-    /// When a slow transfer last made progress. A prompt response clears it.
+    /// When a slow transfer last made progress. Reset to `None` when a request gets a prompt
+    /// response.
     progress_at: Option<Duration>,
     /// Unanswered requests by tag, with their send time. Tags increase, so the first is the oldest.
     in_flight: BTreeMap<u64, (RequestKind, Duration)>,
-    /// Changes that arrived while history pages were in flight, each with the newest such tag.
+    /// Changes that arrived while history requests were in flight, kept so that they can be applied
+    /// to the requested pages.
+    ///
+    /// Each is paired with the tag of the newest history request that was in flight at the time.
     overtaking: Vec<(u64, frames::Change)>,
 }
 
@@ -103,13 +110,14 @@ pub(super) struct ConnectionSet {
     failing_over: bool,
     next_failover_at: Duration,
     failover_backoff: Duration,
-    /// When a node last sent `GoAway`, unless a message was stored since.
+    /// When a node last sent `GoAway`. `None` if a message has been stored since.
     sent_away_at: Option<Duration>,
-    /// When the failover that a `GoAway` started is given up.
+    /// The time at which the client gives up a failover that a `GoAway` started.
     search_ends_at: Option<Duration>,
-    /// Until when that failover waits for the addresses of the host names in the `GoAway`.
+    /// The time until which a failover that a `GoAway` started waits for the host names in that
+    /// frame to be resolved.
     lookup_ends_at: Duration,
-    /// The shortest pause after the current round over all nodes, if it fails.
+    /// The minimum pause before dialling again if the current round over all nodes fails.
     round_delay_min: Duration,
 }
 
@@ -154,7 +162,7 @@ impl ConnectionSet {
         self.connections.iter_mut().find(|conn| conn.id == id)
     }
 
-    /// The connections on which a token has been sent.
+    /// Returns the connections on which `Hello`, and with it an access token, has been sent.
     pub(super) fn hello_sent(&self) -> Vec<ConnectionId> {
         self.connections
             .iter()
@@ -194,7 +202,8 @@ impl ConnectionSet {
         (id, node)
     }
 
-    /// Makes a welcomed connection the active one. Returns the others, which must be closed.
+    /// Makes the connection `id`, which has just received `Welcome`, the active one. Returns the
+    /// other connections, which must be closed.
     pub(super) fn promote(&mut self, now: Duration, id: ConnectionId) -> Vec<ConnectionId> {
         let grace = self.active().and_then(|replaced| replaced.successor_grace(now));
         let others = self.keep_only(id);
@@ -212,8 +221,9 @@ impl ConnectionSet {
         others
     }
 
-    /// Cancels a failover that silence caused, if `id` is the active connection. Returns the
-    /// candidates, which must be closed.
+    /// Notes activity on the connection `id`. If it is the active connection, cancels any failover
+    /// that was started because it was silent. Returns the candidate connections, which must be
+    /// closed.
     pub(super) fn on_activity(&mut self, id: ConnectionId) -> Vec<ConnectionId> {
         if self.active != Some(id) || self.failing_over {
             return Vec::new();
@@ -241,7 +251,8 @@ impl ConnectionSet {
         // Try every node once before backing off.
         let round_over = self.failures as usize >= self.nodes.len();
         let next_dial_at = if round_over { now + delay } else { now };
-        // The failure of a second candidate does not cut short the pause after the first.
+        // If a first candidate has failed and started a backoff, the failure of a second candidate
+        // must not shorten that backoff.
         self.next_dial_at =
             if was_active { next_dial_at } else { next_dial_at.max(self.next_dial_at) };
         if self.failures > 0 && (self.failures as usize).is_multiple_of(self.nodes.len()) {
@@ -254,8 +265,10 @@ impl ConnectionSet {
         was_active
     }
 
-    /// Ends a failover that has found no other node, as when only a load balancer can reach them.
-    /// Their addresses must then not delay the next reconnect.
+    /// Ends a failover that has found no other node, and stays on the current connection.
+    ///
+    /// This happens, for example, if the other nodes are only reachable through a load balancer.
+    /// Their addresses from the `GoAway` are dropped, so that they do not delay the next reconnect.
     fn stay(&mut self) {
         self.failing_over = false;
         self.failures = 0;
@@ -292,7 +305,8 @@ impl ConnectionSet {
         }
     }
 
-    /// Starts a failover away from a node that responds but makes no progress. Rate limited.
+    /// Starts a failover away from a node that responds but makes no progress. Does nothing if the
+    /// previous such failover was too recent.
     pub(super) fn fail_over(&mut self, now: Duration) {
         if self.active.is_some()
             && !self.failing_over
@@ -305,8 +319,9 @@ impl ConnectionSet {
         }
     }
 
-    /// Starts a failover because the current node sent `GoAway`. If the previous node has just done
-    /// the same, the whole cluster may be down, and the next dial waits for `delay`.
+    /// Starts a failover because the current node sent `GoAway`. If the previous node also sent
+    /// `GoAway` a short time ago, the whole cluster may be down, so the next dial waits for
+    /// `delay`.
     pub(super) fn on_go_away(&mut self, now: Duration, delay: Duration) {
         self.failing_over = true;
         self.search_ends_at = Some(now + GO_AWAY_SEARCH);
@@ -315,7 +330,8 @@ impl ConnectionSet {
         }
     }
 
-    /// Delays the failover briefly, so that it can go to the node that a `GoAway` names first.
+    /// Delays the failover briefly while the host names in a `GoAway` are resolved, so that the
+    /// client can dial the first node that the frame names.
     pub(super) fn wait_for_lookup(&mut self, now: Duration) {
         self.lookup_ends_at = now + GO_AWAY_LOOKUP_WAIT;
     }
@@ -325,8 +341,8 @@ impl ConnectionSet {
         self.next_dial_at.max(self.lookup_ends_at)
     }
 
-    /// Notes that a node has refused a connection as `unavailable`. If that continues an outage that
-    /// a `GoAway` began, the next round over all nodes waits for `delay`.
+    /// Notes that a node has refused a connection as `unavailable`. If the refusal is part of an
+    /// outage that began with a `GoAway`, the next round over all nodes waits for `delay`.
     pub(super) fn on_refused(&mut self, now: Duration, delay: Duration) {
         if self.sent_away_at.is_some_and(|at| now < at + GO_AWAY_SERIES) {
             self.sent_away_at = Some(now);
@@ -356,8 +372,10 @@ impl ConnectionSet {
             self.advertised = advertised;
             self.rebuild_dial_order();
         }
-        // A node varies which node it lists first, to spread its clients. If they all moved on to
-        // the next node in their own list, they would overload it.
+        // Make the first listed node the next one to dial. A node lists the other nodes in a
+        // different order for different clients, so that they spread out when it fails. If each
+        // client instead moved on to the next node in its own list, they would all overload the
+        // same node.
         let index_of = |address| self.nodes.iter().position(|node| Some(*node) == address);
         let after_current = index_of(current).map(|at| (at + 1) % self.nodes.len());
         self.next_node =
@@ -365,8 +383,11 @@ impl ConnectionSet {
         changed
     }
 
-    /// Rebuilds the dialling order. Configured nodes precede advertised ones as long as one of them
-    /// is in the cluster, because they may be reachable where the others are not.
+    /// Rebuilds the dialling order.
+    ///
+    /// Configured addresses come before advertised ones, because they may be reachable from
+    /// networks where the advertised ones are not. This applies only while the cluster advertises
+    /// at least one of the configured addresses.
     fn rebuild_dial_order(&mut self) {
         let prefer_configured = self.advertised.iter().any(|node| self.configured.contains(node));
         let (next, last) = if prefer_configured {
@@ -436,8 +457,10 @@ impl ConnectionSet {
         None
     }
 
-    /// Returns when to dial a second candidate because the first is too slow. The first may be
-    /// dead, or may have just started and still be catching up. It stays open.
+    /// Returns when to dial a second candidate because the first is too slow.
+    ///
+    /// The first candidate's node may be dead, or may have just started and still be catching up.
+    /// The first candidate therefore stays open.
     fn second_candidate_at(&self) -> Option<Duration> {
         let [active, candidate] = self.connections.as_slice() else { return None };
         let timeout = match candidate.phase {
@@ -497,8 +520,11 @@ impl Connection {
         self.mark_heard(now);
     }
 
-    /// Returns the grace period for this connection's replacement: `None` if this one is not
-    /// silent, zero after a first silence, and exponential backoff if replacements fall silent too.
+    /// Returns the grace period to give the connection that replaces this one. Silence during a
+    /// grace period does not count against a node, which allows for a slow link.
+    ///
+    /// Returns `None` if this connection is not silent, and zero if it is the first to fall silent.
+    /// If the replacements fall silent too, the grace period grows exponentially.
     fn successor_grace(&self, now: Duration) -> Option<Duration> {
         let heard_for = self.last_heard.saturating_sub(self.phase_started_at);
         self.is_silent(now).then(|| match self.slow_link_grace {
@@ -515,8 +541,12 @@ impl Connection {
         self.pinged = false;
     }
 
-    /// Records that data has moved, and returns whether that shows a slow transfer. A node answers
-    /// pings at once, so on any other connection a frame would have arrived by now.
+    /// Records that the transport has sent or received data, and returns whether a slow transfer is
+    /// in progress.
+    ///
+    /// A transfer counts as slow if requests are in flight and no complete frame has arrived for
+    /// `SILENCE_TIMEOUT`. A node answers pings at once, so without a slow transfer a frame would
+    /// have arrived by now.
     pub(super) fn mark_progress(&mut self, now: Duration) -> bool {
         let is_slow = !self.in_flight.is_empty() && now >= self.last_heard + SILENCE_TIMEOUT;
         if is_slow {
@@ -525,18 +555,21 @@ impl Connection {
         is_slow
     }
 
-    /// Delays the start of a timeout during a slow transfer.
+    /// Returns the time from which to measure a timeout that would normally start at `since`. The
+    /// result is later than `since` if a slow transfer has made progress.
     fn allow_for_progress(&self, since: Duration) -> Duration {
         self.progress_at.map_or(since, |at| at.max(since) + PROGRESS_TIMEOUT)
     }
 
-    /// Discounts the silence so far, because the client itself has not been reading.
+    /// Restarts the silence timer after the client itself has stopped reading from the connection.
+    /// The node is not to blame for the silence during that time.
     pub(super) fn mark_backpressured(&mut self, now: Duration) {
         self.mark_heard(now);
         self.grace_until = self.grace_until.max(now);
     }
 
-    /// Returns the start of the silence that counts against the node.
+    /// Returns the time from which the node counts as silent. Silence during a grace period is not
+    /// counted.
     fn quiet_since(&self) -> Duration {
         self.last_heard.max(self.grace_until)
     }
@@ -565,7 +598,8 @@ impl Connection {
         Some(kind)
     }
 
-    /// Keeps a change for the history pages that are in flight, if there are any.
+    /// If history requests are in flight, keeps `change` so that it can be applied to their pages
+    /// when they arrive.
     pub(super) fn note_change(&mut self, change: &frames::Change) {
         use RequestKind::{CheckHistory, FillGap, Read};
         let mut requests = self.in_flight.iter();
@@ -579,7 +613,8 @@ impl Connection {
         self.overtaking.iter().filter(move |(newest, _)| tag <= *newest).map(|(_, change)| change)
     }
 
-    /// Returns since when the oldest request has been waiting, not counting grace periods.
+    /// Returns the time from which the oldest request in flight counts as waiting. Grace periods
+    /// are not counted.
     fn oldest_request_at(&self) -> Option<Duration> {
         self.in_flight.values().map(|(_, at)| (*at).max(self.grace_until)).next()
     }

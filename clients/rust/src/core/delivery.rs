@@ -31,8 +31,8 @@ pub(super) struct DeliveryTracker {
 /// The receive state of one conversation.
 #[derive(Debug, Default)]
 struct ReceiveState {
-    /// Every message up to this seq was delivered or is the device's own. `None` until the node has
-    /// shown where delivery starts.
+    /// Every message up to this seq was delivered or is the device's own. `None` until the client
+    /// has learnt from the node at which seq delivery starts.
     received: Option<u64>,
     /// The seq of the last message that was delivered to the application.
     last_delivered: u64,
@@ -49,9 +49,9 @@ struct ReceiveState {
 
 #[derive(Debug)]
 struct Gap {
-    /// The highest seq seen. History is read up to it.
+    /// The highest seq seen so far. To fill the gap, history is read up to this seq.
     target: u64,
-    /// History is also read up to the conversation's end, wherever that is.
+    /// Whether to continue reading history beyond `target`, up to the end of the conversation.
     to_end: bool,
     state: FetchState,
     attempts: u32,
@@ -88,14 +88,14 @@ impl DeliveryTracker {
         self.gaps.remove(&conversation);
     }
 
-    /// Whether a message up to `seq` has not been received.
+    /// Whether any message up to and including `seq` has not been received yet.
     pub(super) fn is_behind(&self, conversation: ConversationId, seq: Seq) -> bool {
         let received = self.conversations.get(&conversation).and_then(|state| state.received);
         received.unwrap_or(0) < seq.0
     }
 
-    /// Continues after `seq`, without the messages that are missing up to it. The
-    /// position moves backwards only if `rewind` is set.
+    /// Continues delivery after `seq`, skipping any missing messages up to it. The position moves
+    /// backwards only if `rewind` is set.
     pub(super) fn start_after(
         &mut self,
         conversation: ConversationId,
@@ -112,8 +112,8 @@ impl DeliveryTracker {
         self.update_gap_index(conversation);
     }
 
-    /// Handles a message, which may be a duplicate or early. Returns its conversation if it is the
-    /// device's own.
+    /// Handles a delivered message, which may be a duplicate or arrive before earlier ones. If this
+    /// device sent the message, returns the id of its conversation.
     pub(super) fn on_message(
         &mut self,
         now: Duration,
@@ -125,8 +125,9 @@ impl DeliveryTracker {
         let is_own = message.device == self.own_device.0;
         let can_add_gap = self.gaps.len() < GAPS_MAX;
         let state = self.conversations.entry(conversation).or_default();
-        // The node starts after the device's cursor. If the user was removed and added back, that
-        // may be behind what was already delivered.
+        // The node starts delivering after the device's cursor, so the first message shows where
+        // delivery starts. If the user was removed and added back, that cursor may be behind what
+        // the application has already received. So never start before `last_delivered`.
         let start = seq.saturating_sub(1).max(state.last_delivered);
         let received = *state.received.get_or_insert(start);
         if seq <= received {
@@ -143,8 +144,8 @@ impl DeliveryTracker {
         is_own.then_some(conversation)
     }
 
-    /// Records the seq that the device's own message was stored at. `caught_up` means that the node
-    /// has nothing to deliver before it.
+    /// Records the seq at which the device's own message was stored. `caught_up` means that the
+    /// node has no earlier messages left to deliver.
     pub(super) fn on_own_stored(
         &mut self,
         conversation: ConversationId,
@@ -161,15 +162,17 @@ impl DeliveryTracker {
         }
         state.own_seqs.insert(seq.0);
         if state.own_seqs.len() > OWN_SEQS_MAX {
-            // At worst this causes an unnecessary history read.
+            // Forget the oldest seq. At worst this causes an unnecessary history read.
             state.own_seqs.pop_first();
         }
         state.advance(incoming);
         self.update_gap_index(conversation);
     }
 
-    /// Returns the seq to confirm when the application confirms `seq`. If that covers all delivered
-    /// messages, it is extended over the device's own messages that follow.
+    /// Returns the seq to confirm to the cluster when the application confirms `seq`.
+    ///
+    /// If `seq` covers all delivered messages, the result also covers the device's own messages
+    /// that directly follow, since those are never passed to the application.
     pub(super) fn confirmable(&self, conversation: ConversationId, seq: Seq) -> Seq {
         match self.conversations.get(&conversation) {
             Some(ReceiveState { received: Some(received), last_delivered, .. })
@@ -181,14 +184,16 @@ impl DeliveryTracker {
         }
     }
 
-    /// Returns the seq up to which messages were received without a gap, or `None` until the node
-    /// has shown where delivery starts.
+    /// Returns the seq up to which messages were received without a gap. Returns `None` until the
+    /// client has learnt from the node at which seq delivery starts.
     pub(super) fn received(&self, conversation: ConversationId) -> Option<Seq> {
         self.conversations.get(&conversation)?.received.map(Seq)
     }
 
-    /// Reads the rest of a conversation from history, ahead of the node's backlog. It has a gap
-    /// until then. Returns false if the node has not shown where delivery starts.
+    /// Starts reading the rest of a conversation from history, instead of waiting for the node to
+    /// deliver its backlog. The conversation counts as having a gap until the read is done.
+    ///
+    /// Returns false if the client has not learnt yet at which seq delivery starts.
     pub(super) fn catch_up(&mut self, conversation: ConversationId) -> bool {
         let Some(state) = self.conversations.get_mut(&conversation) else { return false };
         let Some(target) = state.received else { return false };
@@ -286,7 +291,8 @@ impl DeliveryTracker {
         let Some(mut gap) = state.gap.take() else { return };
         let refused = |problem: &frames::Problem| !problem.retryable && !problem.unknown;
         if page.problem.as_ref().is_some_and(refused) {
-            // A permanent refusal: the user is no longer a member.
+            // The read was refused permanently, because the user is no longer a member. The gap can
+            // never be filled, so drop the buffered messages.
             state.buffered.clear();
             state.received = None;
             return self.update_gap_index(conversation);
@@ -294,7 +300,7 @@ impl DeliveryTracker {
         let before = state.received;
         let has_more = page.messages.last().is_some_and(|last| last.seq < page.last_seq);
         gap.to_end &= has_more || page.problem.is_some();
-        // Expired messages appear in no page.
+        // No history page contains expired messages, so skip past them instead of waiting for them.
         if state.received.is_some_and(|received| received < page.expired) {
             state.skip_to(page.expired, incoming);
         }
@@ -309,7 +315,8 @@ impl DeliveryTracker {
             gap.state = if state.received > before {
                 FetchState::Ready
             } else {
-                // No progress: this node is behind the one that delivered the later message.
+                // The page did not narrow the gap. This node is behind the node that delivered the
+                // message after the gap, so retry after a backoff.
                 let retry_after_ms = page.problem.map_or(0, |problem| problem.retry_after_ms);
                 let delay = jitter.backoff(gap.attempts, Duration::from_millis(retry_after_ms));
                 FetchState::Backoff(now + delay)
@@ -388,8 +395,8 @@ impl ReceiveState {
         assert!(self.buffered.first_key_value().is_none_or(|(first, _)| *first > received));
     }
 
-    /// Opens or extends a gap if `seq` is still out of reach. History is read unless the gap closes
-    /// within the grace period.
+    /// Opens or extends a gap if `seq` cannot be delivered yet. The missing messages are read from
+    /// history unless the gap closes within the grace period.
     fn track_gap(&mut self, now: Duration, seq: u64, can_add_gap: bool) {
         if self.received.is_some_and(|received| seq <= received) {
             return;
@@ -400,15 +407,16 @@ impl ReceiveState {
                 let state = FetchState::Backoff(now + GAP_GRACE);
                 self.gap = Some(Gap { target: seq, to_end: false, state, attempts: 0 });
             }
-            // Too many gaps. The next message will reveal this one again.
+            // There are too many gaps to track another, so drop this message. The conversation's
+            // next message will reveal the gap again.
             None => {
                 self.buffered.remove(&seq);
             }
         }
     }
 
-    /// Skips to `seq`, delivering the buffered messages on the way. History has no others in this
-    /// range that the user may see.
+    /// Advances delivery to `seq`, and delivers any buffered messages up to it. The caller knows
+    /// that history has no other messages in this range that the user may see.
     fn skip_to(&mut self, seq: u64, incoming: &mut VecDeque<ClientEvent>) {
         self.advance(incoming);
         while let Some(first) = self.buffered.keys().next().copied().filter(|first| *first <= seq) {

@@ -12,7 +12,8 @@ use super::{Action, Core};
 use crate::ClientEvent;
 
 impl Core {
-    /// Tells the other members that the user has started or stopped typing. It is lost while offline.
+    /// Tells the other members that the user has started or stopped typing. The notification is
+    /// dropped if the client is offline.
     pub(crate) fn set_typing(&mut self, conversation: ConversationId, on: bool) {
         let id = self.connections.active_id().filter(|_| !self.channels.contains(conversation));
         let Some(id) = id else { return };
@@ -30,9 +31,10 @@ impl Core {
         }
     }
 
-    /// Tells the node whether the user is away, and replaces the connection, because the two modes
-    /// need different keep-alive intervals. The old one carries all traffic until the new one is
-    /// ready.
+    /// Tells the node whether the user is away.
+    ///
+    /// This replaces the connection, because foreground and background connections need different
+    /// keep-alive intervals. The old connection carries all traffic until the new one is ready.
     pub(crate) fn set_background(&mut self, now: Duration, background: bool) {
         if std::mem::replace(&mut self.is_in_background, background) == background {
             return;
@@ -54,7 +56,8 @@ impl Core {
         self.tick_connections(now);
     }
 
-    /// Returns the pause before the next round over all nodes, if the current one fails.
+    /// Returns how long to wait before trying all nodes again, if the current round of connection
+    /// attempts fails.
     pub(super) fn redial_delay(&mut self) -> Duration {
         let rounds = self.connections.rounds_failed();
         if !self.is_in_background {

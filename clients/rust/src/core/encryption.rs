@@ -22,21 +22,24 @@ use super::{Action, Completion, Core, Ticket};
 use crate::store::Record;
 use crate::{ClientEvent, EncryptError, NewDevice, SendError, SendReceipt, relations};
 
-/// The first ticket for handshakes. They have no waiting caller and are not in the store's outbox.
+/// The first ticket that is used for handshakes. Unlike an application message, a handshake has no
+/// caller waiting for it and is not in the store's outbox.
 const HANDSHAKE_TICKET_BASE: Ticket = 1 << 62;
 /// Maximum number of concurrent key requests, so that a device with hundreds of conversations does
 /// not flood the cluster when it reconnects.
 const KEY_REQUESTS_MAX: usize = 4;
-/// How often to check that the key package is fresh. A connection can outlive a key package.
+/// How often to check whether the key package needs renewal. A check when connecting is not enough,
+/// because a connection can outlive a key package.
 const KEY_PACKAGE_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Default)]
 pub(super) struct EncryptionState {
     keys: Option<Keyring>,
-    /// Whether the connection has delivered its backlog. Keys that are still missing must then be
-    /// requested.
+    /// Whether the connection has delivered its backlog. After that, the backlog cannot bring any
+    /// missing keys, so the device must request them.
     caught_up: bool,
-    /// The conversations that are read to their end ahead of this connection's backlog.
+    /// The conversations that the client reads from history up to their end, instead of waiting for
+    /// this connection to deliver their backlog.
     read_ahead: BTreeSet<ConversationId>,
     /// When the keys were last polled for work.
     last_polled: Duration,
@@ -52,12 +55,15 @@ pub(super) struct EncryptionState {
     waiters: BTreeMap<Ticket, ConversationId>,
     /// How many items at the front of the incoming queue have been processed.
     processed: usize,
-    /// Incoming messages whose plaintext may be in the store: they were decrypted before, or they
-    /// cannot be decrypted and may have been restored from the key backup.
+    /// Incoming messages that were not decrypted now, but whose plaintext may be in the store.
+    ///
+    /// Either they were decrypted before, or they cannot be decrypted and may have been restored
+    /// from the key backup.
     undecrypted: Vec<CanonicalId>,
     /// Edits and reactions that were just received or sent, and have no change event yet.
     new_relations: Vec<CanonicalId>,
-    /// The contacts that each paused send queue was reported to be waiting for.
+    /// For each paused send queue, the contacts that it was waiting for when the pause was
+    /// reported.
     paused: BTreeMap<ConversationId, Vec<UserId>>,
 }
 
@@ -67,8 +73,10 @@ pub(super) fn is_handshake(ticket: Ticket) -> bool {
 }
 
 impl EncryptionState {
-    /// Whether application messages can be sent to the conversation now. An encrypted one must
-    /// first catch up, because a missed handshake changes who can read the message.
+    /// Whether application messages can be sent to the conversation now.
+    ///
+    /// In an encrypted conversation, the device must first receive all earlier messages, because a
+    /// handshake among them may change who can read the new message.
     pub(super) fn can_send(
         &self,
         conversation: ConversationId,
@@ -85,14 +93,16 @@ impl EncryptionState {
         self.keys.as_ref().and_then(|keys| keys.is_encrypted(conversation)) == Some(true)
     }
 
-    /// Brings the check of a message's signer up to date, just before the application gets it.
+    /// Updates the approval status of a message's signer, just before the application gets the
+    /// message.
     pub(super) fn recheck(&self, message: &mut frames::Message) {
         if let Some(keys) = &self.keys {
             keys.recheck_message(message);
         }
     }
 
-    /// Only for a client that has stopped: one without keys sends plaintext.
+    /// Drops the keys. Only call this on a client that has stopped, because a client without keys
+    /// sends plaintext.
     pub(super) fn drop_keys(&mut self) {
         self.keys = None;
     }
@@ -171,7 +181,8 @@ impl Core {
         self.flush(now);
     }
 
-    /// Withdraws a request for encryption, and fails the messages that were written under it.
+    /// Withdraws a request for encryption, and fails the messages that were queued while the
+    /// request was in effect.
     pub(crate) fn cancel_encryption(
         &mut self,
         now: Duration,
@@ -190,7 +201,8 @@ impl Core {
         self.complete(Completion::Encrypted(ticket, result));
     }
 
-    /// Withdraws a request for encryption if it still stands refused. It may have been repeated since.
+    /// Withdraws a request for encryption that the cluster has refused. Does nothing if the refusal
+    /// is no longer recorded, which happens if the application has repeated the request since.
     pub(crate) fn accept_refusal(&mut self, now: Duration, conversation: ConversationId) {
         if self.keys_mut().is_some_and(|keys| keys.encryption_refusal(conversation).is_some()) {
             self.withdraw_request(now, conversation);
@@ -232,7 +244,8 @@ impl Core {
     fn fail_waiting_sends(&mut self, now: Duration, id: ConversationId, problem: &Problem) {
         let Some(keys) = &self.encryption.keys else { return };
         let mut tickets = self.outbox.tickets_of(id);
-        // One that has been sent, encrypted or not, may already be stored.
+        // A message that has been sent, encrypted or not, may already be stored, so it must not be
+        // failed.
         tickets.retain(|ticket| !is_handshake(*ticket) && !keys.has_ciphertext(id, *ticket));
         for ticket in tickets {
             let completion = self.outbox.refuse(ticket, problem.clone());
@@ -240,7 +253,8 @@ impl Core {
         }
     }
 
-    /// Returns the keyring's review of all conversations, if it can take a step now.
+    /// Returns the keyring's review, a pass over all stored conversations, if one is in progress
+    /// and can visit another conversation now.
     pub(crate) fn due_review(&self) -> Option<Review> {
         self.encryption.keys.as_ref()?.due_review()
     }
@@ -253,8 +267,8 @@ impl Core {
         self.flush(now);
     }
 
-    /// Returns whether the conversation is encrypted, or `None` if that is unknown, in which case
-    /// the cluster is asked. A device without the keys starts joining the MLS group.
+    /// Returns whether the conversation is encrypted. If that is unknown, returns `None` and asks
+    /// the cluster. If the device lacks the conversation's keys, it starts joining the MLS group.
     pub(crate) fn is_encrypted(
         &mut self,
         now: Duration,
@@ -268,7 +282,7 @@ impl Core {
         self.encryption.keys.as_ref().map_or(Some(false), |keys| keys.is_encrypted(conversation))
     }
 
-    /// Returns the device's keys, if it has any. Follow a change with [`Core::commit`].
+    /// Returns the device's keys, if it has any. After changing them, call [`Core::commit`].
     pub(crate) fn keys_mut(&mut self) -> Option<&mut Keyring> {
         self.encryption.keys.as_mut()
     }
@@ -281,8 +295,9 @@ impl Core {
         self.flush(now);
     }
 
-    /// Starts reading the encrypted conversations with a waiting message to their end, so that the
-    /// message does not wait for the backlog of all the others.
+    /// For each encrypted conversation that has a message waiting to be sent, starts reading its
+    /// history to the end. That way the message does not wait for the backlog of all other
+    /// conversations.
     pub(super) fn catch_up_before_sending(&mut self) {
         let encryption = &mut self.encryption;
         if encryption.caught_up {
@@ -298,8 +313,8 @@ impl Core {
         }
     }
 
-    /// Emits an event for each send queue that has started to wait for a verification or an
-    /// approval, and one if the state of verification has changed.
+    /// Emits an event for each send queue that has become paused until a contact is verified or a
+    /// device is approved. Also emits an event if any verification state has changed.
     pub(super) fn report_paused_queues(&mut self) {
         let Some(keys) = &mut self.encryption.keys else { return };
         if let Some(warnings) = keys.take_trust_change() {
@@ -334,8 +349,8 @@ impl Core {
         }
     }
 
-    /// Joins the MLS group of a group that the user has joined, if it is encrypted, without waiting
-    /// for a message to send.
+    /// Called after the user has joined a chat group. If the group is encrypted, the device joins
+    /// its MLS group now, instead of waiting until it has a message to send.
     pub(crate) fn join_if_encrypted(
         &mut self,
         now: Duration,
@@ -348,8 +363,8 @@ impl Core {
         self.flush(now);
     }
 
-    /// Marks a conversation as encrypted if a history page has encrypted messages. They are only
-    /// decrypted when they are delivered in order.
+    /// Marks a conversation as encrypted if a history page has encrypted messages. The messages are
+    /// not decrypted here; that only happens when they are delivered in order.
     pub(super) fn note_encrypted_history(&mut self, now: Duration, page: &frames::HistoryPage) {
         let encrypted = page.messages.iter().find(|message| is_sealed(message));
         let id =
@@ -359,9 +374,11 @@ impl Core {
         }
     }
 
-    /// Limits a confirmation in an encrypted conversation to the messages that were received in
-    /// order. Later ones are not decrypted yet, and the cluster does not redeliver confirmed
-    /// messages.
+    /// Limits the `seq` of a confirmation in an encrypted conversation to the messages that were
+    /// received in order.
+    ///
+    /// Later messages have not been decrypted yet. If they were confirmed, the cluster would not
+    /// deliver them again.
     pub(super) fn clamp_to_decrypted(&self, conversation: ConversationId, seq: Seq) -> Seq {
         if !self.encryption.is_encrypted(conversation) {
             return seq;
@@ -420,8 +437,8 @@ impl Core {
             };
             self.encryption.handshakes.insert(ticket, (conversation, message_id));
             self.outbox.push_front(ticket, conversation, request);
-            // A handshake cannot be recreated, so its resulting state must be durable before it is
-            // sent.
+            // The device could not recreate this handshake after a crash, so the state that results
+            // from it must be durable before the handshake is sent.
             self.persistence.needs_sync = true;
         }
         while self.encryption.caught_up && self.encryption.requests.len() < KEY_REQUESTS_MAX {
@@ -429,7 +446,8 @@ impl Core {
             else {
                 break;
             };
-            // The private keys of a package, and of the identity in it, must outlast a crash.
+            // Before a key package is published, its private keys and those of the identity in it
+            // must be durable, so that a crash cannot lose them.
             self.persistence.needs_sync |= matches!(key_request, KeyRequest::PublishPackage(_));
             self.encryption.last_request_id += 1;
             self.encryption.requests.insert(self.encryption.last_request_id, key_request.clone());
@@ -442,8 +460,8 @@ impl Core {
             } else if let Some(refusal) = keys.encryption_refusal(*conversation) {
                 Err(EncryptError::Refused(refusal))
             } else if self.channels.contains(*conversation) {
-                // The request stays in effect, or a node could obtain plaintext by claiming that a
-                // conversation is a channel.
+                // Report the error, but leave the request for encryption in effect. Otherwise a
+                // node could obtain plaintext by claiming that a conversation is a channel.
                 Err(EncryptError::Channel)
             } else if keys.has_given_up(*conversation) {
                 Err(EncryptError::NoRecipients)
@@ -474,13 +492,17 @@ impl Core {
         self.flush(now);
     }
 
-    /// Fails the messages that wait for the keys of a group that the user no longer has. They would
-    /// never reach a node that could refuse them.
+    /// Fails the messages that are waiting for the keys of a group to which the user no longer has
+    /// access.
+    ///
+    /// The client must fail them itself. Without the keys they are never sent, so no node would
+    /// ever refuse them.
     fn refuse_waiting_sends(&mut self, now: Duration, id: ConversationId, code: ProblemCode) {
         let Some(keys) = self.encryption.keys.as_ref().filter(|keys| keys.has_given_up(id)) else {
             return;
         };
-        // A direct conversation that does not exist is created by its first message.
+        // Do not fail the messages of a direct conversation. If it does not exist yet, its first
+        // message creates it.
         if matches!(keys.recipient(id), SendTarget::Receiver(_)) {
             return;
         }
@@ -503,8 +525,9 @@ impl Core {
         let encrypted =
             self.with_keys(|keys| keys.encrypt(conversation, ticket, &request.message_id, body));
         if let Some(body) = encrypted {
-            // A message key is single-use, and a message that was sent as plaintext must be retried
-            // as plaintext. So this must be durable before it is sent.
+            // The result must be durable before the message is sent. A message key may be used only
+            // once, and a message that was sent as plaintext must be retried as plaintext, even
+            // after a crash.
             self.persistence.needs_sync = true;
             return Some(SendRequest { body, ..request });
         }
@@ -522,12 +545,17 @@ impl Core {
     }
 
     /// Fails the unsent edits and reactions of a deleted message, and returns whether there were
-    /// any. The cluster cannot refuse them, and an edit would give the members deleted text.
+    /// any.
+    ///
+    /// The client must do this itself, because the cluster cannot see the target of an encrypted
+    /// edit or reaction and so cannot refuse it. An edit that was sent would give the members the
+    /// text of a deleted message.
     pub(crate) fn drop_relations(&mut self, now: Duration, deleted: CanonicalId) -> bool {
         let keys = self.encryption.keys.as_ref();
         let mut tickets = Vec::new();
         for (&ticket, &target) in self.outbox.relation_targets() {
-            // One that has a ciphertext may already be stored, so it is retried until it is answered.
+            // An edit or reaction that has a ciphertext may already be stored, so it is retried
+            // until the cluster answers.
             if target == deleted
                 && keys.is_none_or(|keys| !keys.has_ciphertext(deleted.conversation, ticket))
             {
@@ -599,7 +627,7 @@ impl Core {
                 });
                 self.fail_sends_if_refused(now, conversation);
             }
-            // The next run sends it again.
+            // The handshake stays pending, and the client's next run sends it again.
             Err(_) => {}
         }
         true
@@ -649,7 +677,8 @@ impl Core {
         let messages = match frame {
             ServerFrame::Deliver(deliver) => &mut deliver.messages,
             ServerFrame::HistoryPage(page) => {
-                // Only the history tells a new device where encryption began.
+                // A new device can learn where encryption began only from history pages, so report
+                // their encrypted messages to the keyring.
                 let encrypted = page.messages.iter().filter(|it| is_sealed(it));
                 for id in encrypted.filter_map(canonical_id) {
                     keys.on_ciphertext_stored(id.conversation, id.seq.0);
@@ -675,7 +704,8 @@ impl Core {
             match keys.receive(now, message) {
                 Received::Plaintext => continue,
                 Received::RewrittenPlaintext => {
-                    // Only the event loses the content. The store keeps it as history.
+                    // Remove the content only from the event for the application. The store keeps
+                    // the message as history.
                     let reason = UnreadableReason::UnexpectedPlaintext;
                     message.body = Some(encryption_status::unreadable_body(0, reason));
                     encryption_status::clear_edits_and_reactions(message);
@@ -715,8 +745,9 @@ impl Core {
         std::mem::take(&mut self.encryption.new_relations)
     }
 
-    /// Emits the change that a relation makes. It precedes the relation's message, so that the
-    /// application has seen it when it confirms that message.
+    /// Emits the change event for a relation (an encrypted edit or reaction). The event precedes
+    /// the relation's own message, so that the application has seen the change when it confirms
+    /// that message.
     pub(crate) fn emit_relation_change(
         &mut self,
         mut relation: frames::Message,
@@ -735,7 +766,8 @@ impl Core {
             .rposition(|item| matches!(item, ClientEvent::Message(it) if canonical_id(it) == id));
         let position = position.unwrap_or(self.incoming.len());
         self.incoming.insert(position, event);
-        // Each frame's items were processed when it arrived, and this change is not from a node.
+        // Mark the whole queue as processed. The items from frames were processed when they
+        // arrived, and the inserted change needs no processing because it is not from a node.
         self.encryption.processed = self.incoming.len();
     }
 

@@ -3,12 +3,14 @@
 use proto::frame::ServerFrame;
 use proto::frames::{self, sent};
 
-/// No conversation counts this far. Anything up to it can be incremented, and stored in SQLite.
+/// The largest valid counter. No conversation counts this far, and any value up to it can safely be
+/// incremented and stored in SQLite.
 pub(super) const COUNTER_MAX: u64 = 1 << 62;
-/// The same for the number of a message's edits, which has 32 bits.
+/// Like `COUNTER_MAX`, for the number of a message's edits, which has only 32 bits.
 const EDIT_COUNTER_MAX: u32 = 1 << 16;
 
-/// Returns whether all counters in `frame` are possible. Only a faulty or hostile node sends others.
+/// Returns whether all counters in `frame` are in their valid ranges. Only a faulty or hostile node
+/// sends a counter that is not.
 pub(crate) fn has_valid_counters(frame: &ServerFrame) -> bool {
     let highest = match frame {
         ServerFrame::Deliver(deliver) => return deliver.messages.iter().all(is_valid_message),
@@ -53,7 +55,8 @@ pub(crate) fn has_valid_counters(frame: &ServerFrame) -> bool {
 }
 
 fn is_valid_message(message: &frames::Message) -> bool {
-    // Seq 0 would precede the start of encryption in every conversation.
+    // Seq 0 is rejected, because it would appear to precede the start of encryption in every
+    // conversation.
     (1..=COUNTER_MAX).contains(&message.seq)
         && message.state.as_ref().is_none_or(|state| state.edits <= EDIT_COUNTER_MAX)
 }

@@ -66,7 +66,8 @@ impl Core {
         }
     }
 
-    /// Refreshes the tokens because the REST API has rejected `token`, unless it was replaced since.
+    /// Refreshes the tokens because the REST API has rejected `token`. Does nothing if `token` has
+    /// already been replaced.
     pub(crate) fn on_rest_token_rejected(&mut self, token: &str) {
         if !self.stopped && self.session.start_refresh_of(token) {
             self.actions.push_back(Action::RefreshToken(self.session.credentials().clone()));
@@ -83,8 +84,8 @@ impl Core {
             _ if self.stopped => {}
             Ok(credentials) => {
                 self.session.on_refreshed(now, credentials);
-                // A node closes a connection when an issuer's token expires, unless it has seen
-                // the next one.
+                // Present the new token on the open connections. When an external issuer's token
+                // expires, a node closes the connection unless it has seen the next token.
                 for id in self.connections.hello_sent() {
                     self.write_hello(id);
                 }
@@ -102,8 +103,8 @@ impl Core {
         }
     }
 
-    /// Handles a connection that has moved data without completing a frame. If requests are waiting
-    /// behind a slow transfer, their timeouts restart.
+    /// Handles a connection that has sent or received data without completing a frame. If requests
+    /// are waiting behind a slow transfer, their timeouts restart.
     pub(crate) fn on_progress(&mut self, now: Duration, id: ConnectionId) {
         if self.connections.get(id).is_some_and(|conn| conn.mark_progress(now)) {
             self.outbox.postpone_deadlines(now + self.send_timeout);
@@ -118,7 +119,8 @@ impl Core {
         }
     }
 
-    /// Nothing authenticates a partial message, so an encrypted conversation has none.
+    /// Handles a partial message. Nothing authenticates partial messages, so they are ignored in an
+    /// encrypted conversation.
     fn on_partial(&mut self, partial: frames::Partial) {
         let conversation = ConversationId::from_bytes(&partial.conversation);
         if conversation.is_ok_and(|id| !self.encryption.is_encrypted(id)) {
@@ -142,8 +144,8 @@ impl Core {
             ServerFrame::Sent(sent) => self.on_sent(now, id, sent),
             ServerFrame::Problem(problem) => self.on_connection_problem(now, id, problem),
             ServerFrame::Pong(_) => {}
-            // The remaining frames count only on the active connection. If one is lost, the next
-            // connection repeats it.
+            // The remaining kinds of frames are ignored unless they arrive on the active
+            // connection. If such a frame is lost, the node sends it again on the next connection.
             _ if !is_active => {}
             ServerFrame::Deliver(deliver) => self.on_deliver(now, deliver),
             ServerFrame::CaughtUp(_) => {
@@ -205,8 +207,12 @@ impl Core {
         self.flush(now);
     }
 
-    /// Emits [`ClientEvent::CaughtUp`] once no gap holds back a message of the backlog. A gap arises if
-    /// the device's cursor is ahead of the store. If the connection was replaced, the new one reports.
+    /// Emits [`ClientEvent::CaughtUp`] once no message of the backlog is waiting for a gap to be
+    /// filled.
+    ///
+    /// A gap arises if the device's cursor in the cluster is ahead of what the local store has. If
+    /// the connection has been replaced in the meantime, no event is emitted until the new
+    /// connection has caught up.
     fn report_caught_up(&mut self) {
         if !self.delivery.has_any_gap()
             && let Some(id) = self.pending_caught_up.take()
@@ -253,8 +259,10 @@ impl Core {
         }
     }
 
-    /// Updates and persists the list of nodes to dial. This is safe because a node must present a
-    /// cluster certificate for its address or host name before the client sends it anything.
+    /// Updates and persists the list of nodes to dial.
+    ///
+    /// It is safe to accept addresses from a node. Before the client sends anything to an address,
+    /// the node there must present a cluster certificate for that address or its host name.
     pub(crate) fn update_nodes(&mut self, nodes: Vec<SocketAddr>, source: AddressSource) {
         self.resolving = false;
         let changed = match source {
@@ -271,8 +279,8 @@ impl Core {
         }
     }
 
-    /// Returns whether the ids in a frame agree with each other, and those of a history page with
-    /// its request. Only a faulty or hostile node sends others.
+    /// Returns whether the ids in a frame agree with each other and, for a history page, with its
+    /// request. Only a faulty or hostile node sends ids that disagree.
     pub(crate) fn has_consistent_ids(&mut self, id: ConnectionId, frame: &ServerFrame) -> bool {
         let requested = match frame {
             ServerFrame::HistoryPage(page) => self.requested_conversation(id, page),
@@ -301,8 +309,10 @@ impl Core {
             read_history::Of::Conversation(id) => return ConversationId::from_bytes(id).ok(),
             read_history::Of::Peer(name) => name,
         };
-        // A name is that of a user or of a group, and the node says which. It must not answer for an
-        // encrypted conversation with the plaintext of an invented one of the other kind.
+        // The request has only a name, which can be that of a user or of a group. Normally the
+        // node's answer says which. But if the direct conversation or the group of that name is
+        // known to be encrypted, expect that conversation. Otherwise a node could answer with the
+        // plaintext of an invented conversation of the other kind.
         let me = &self.session.credentials().user;
         let direct = conversation_ids::direct_conversation(me, name)?;
         let group = conversation_ids::group_conversation(name)?;
@@ -311,8 +321,10 @@ impl Core {
         Some(if is_group { group } else { direct })
     }
 
-    /// Makes a frame fit for the store and for [`Self::on_frame`]. A history page gets the changes
-    /// that overtook it, because it may predate them and they are not sent again.
+    /// Prepares a frame for the store and for [`Self::on_frame`].
+    ///
+    /// Changes that arrived while a history page was in flight are applied to the page. The page
+    /// may have been read before those changes, and the node does not send them again.
     pub(crate) fn prepare_frame(&mut self, id: ConnectionId, frame: &mut ServerFrame) {
         if let (ServerFrame::HistoryPage(page), Some(conn)) =
             (&mut *frame, self.connections.get(id))
@@ -327,7 +339,8 @@ impl Core {
                 }
             }
         }
-        // Last, because a forged edit could put text into a message whose text must be hidden.
+        // Sanitize last, because a forged edit could put text into a message whose text must be
+        // hidden.
         self.sanitize_frame(frame);
     }
 
@@ -409,7 +422,8 @@ impl Core {
         self.incoming.push_back(ClientEvent::Connected { node: welcome.node });
         self.clear_invalidated();
         self.channels.may_rewind = welcome.reset;
-        // A connection without a resume token is treated like a reset.
+        // Without a resume token, the node cannot tell whether the history has changed, so check
+        // the history as after a reset.
         if welcome.reset || self.resume_token.is_empty() {
             self.start_history_check();
         }
@@ -428,14 +442,15 @@ impl Core {
         for message in deliver.messages {
             own.extend(self.delivery.on_message(now, message, &mut self.incoming));
         }
-        // The node echoes own messages only while they are unconfirmed, so confirm them.
+        // A node keeps delivering the device's own messages to new connections until they are
+        // confirmed, so confirm them.
         for conversation in own {
             self.confirm_own(conversation, 0);
         }
     }
 
-    /// Confirms the device's own messages, if there are at least `at_least` of them and the
-    /// application has confirmed everything that it was delivered.
+    /// Confirms the device's own messages, if at least `at_least` of them are unconfirmed and the
+    /// application has confirmed every message that was delivered to it.
     fn confirm_own(&mut self, conversation: ConversationId, at_least: u64) {
         if self.channels.contains(conversation) {
             return;
@@ -453,13 +468,14 @@ impl Core {
         let conn = self.connections.get(id).expect("checked by the caller");
         let Some(RequestKind::Send(ticket)) = conn.take_request(sent.tag) else { return };
         match sent.result {
-            // A success is valid on any connection.
+            // Accept a success from any connection, even one that is no longer active.
             Some(frames::sent::Result::Stored(stored)) => {
                 self.connections.reset_failover_backoff();
                 let reported = ConversationId::from_bytes(&sent.conversation).ok();
                 if let Some(conversation) = self.outbox.conversation_of(ticket).or(reported) {
-                    // Nothing precedes the first message, and older nodes do not set the flag for
-                    // it.
+                    // The first message of a conversation has no earlier messages that could be
+                    // undelivered, so treat it as contiguous. Older nodes do not set the
+                    // `contiguous` flag for it.
                     let caught_up = stored.contiguous || stored.seq == 1 && !stored.duplicate;
                     let caught_up = caught_up && is_active && !self.confirmations_suspended();
                     let seq = Seq(stored.seq);
@@ -511,8 +527,9 @@ impl Core {
             Some(Completion::Sent(ticket, Err(SendError::Refused(problem)))) => {
                 let problem = Box::new(problem.clone());
                 self.record(Record::Refused { ticket: *ticket, problem });
-                // Later messages proceed without this one. If it reappeared after a crash, it would
-                // be stored after them.
+                // The refusal must be durable, because later messages proceed without this one. If
+                // the refused message reappeared in the outbox after a crash, it would be stored
+                // after them.
                 self.persistence.needs_sync |= self.persistence.enabled;
             }
             _ => {}
@@ -678,8 +695,8 @@ impl Core {
         }
     }
 
-    /// Builds a confirmation that reports every newly read message that may be encrypted as
-    /// unreadable.
+    /// Builds a `Confirm` frame. A read confirmation lists as unreadable all newly read messages
+    /// that may be encrypted. The driver then removes the readable ones from that range.
     fn confirm_frame(
         &self,
         tag: u64,

@@ -1,7 +1,8 @@
-//! Heads, after which delivery starts or continues without the messages before them.
+//! Handles heads. A node sends a head, which gives a conversation's latest seq, instead of the
+//! messages up to that seq. Delivery then starts or continues after that seq.
 //!
-//! The core moves its position to a head and tells the application, which pages back as far as it
-//! needs. A node announces heads in two cases:
+//! The core moves its position to the head and tells the application, which reads as much of the
+//! earlier history as it needs. A node announces heads in two cases:
 //!
 //! - In a channel, always. A channel has no delivery cursors, so only read markers are confirmed.
 //! - In place of a long backlog, if the client asks for that. The device's cursor stays before the
@@ -21,8 +22,11 @@ use crate::{ChannelHead, ClientEvent, Cursors, SendReceipt};
 pub(super) struct ChannelSet {
     /// The last seq in each channel's latest head.
     heads: BTreeMap<ConversationId, Seq>,
-    /// The active connection was not resumed, so the cluster may have been restored from a backup.
-    /// Otherwise a head behind the client's position comes from a lagging node.
+    /// Whether a head may move the client's position backwards.
+    ///
+    /// True if the active connection was not resumed, because the cluster may then have been
+    /// restored from a backup. On a resumed connection, a head behind the client's position comes
+    /// from a lagging node.
     pub(super) may_rewind: bool,
 }
 
@@ -41,8 +45,8 @@ impl Core {
         for head in heads {
             let Ok(conversation) = ConversationId::from_bytes(&head.conversation) else { continue };
             let last_seq = Seq(head.last_seq);
-            // If a node skips messages that must arrive in order, the next one reveals a gap, which
-            // is filled from history.
+            // Ignore the head if the conversation's messages must all arrive in order. The next
+            // message then reveals a gap, which is filled from history.
             let may_skip = self.skip_backlog && !self.encryption.is_encrypted(conversation);
             if !may_skip || !self.delivery.is_behind(conversation, last_seq) {
                 continue;
@@ -63,7 +67,8 @@ impl Core {
     fn on_channel_head(&mut self, head: &frames::ChannelHead) {
         let Ok(conversation) = ConversationId::from_bytes(&head.conversation) else { return };
         let Ok(group) = GroupId::parse(&head.group) else { return };
-        // No real cluster counts this far, and a store could not hold the numbers.
+        // Ignore a head with numbers this large. No real cluster counts this far, and a store could
+        // not hold them.
         if i64::try_from(head.last_seq.max(head.last_change).max(head.read)).is_err() {
             return;
         }
@@ -84,14 +89,18 @@ impl Core {
         }));
         self.delivery.start_after(conversation, last_seq, rewind, &mut self.incoming);
         self.changes.start_after(conversation, last_change, rewind);
-        // The store compares its newest message with this delivery cursor to notice missing ones.
+        // A channel has no delivery cursor in the cluster, so use the head as a local one. The
+        // store compares its newest message with this cursor to notice that messages are missing.
         let cursors = Cursors { delivered: last_seq, read };
         let completions = self.confirmations.acknowledge(conversation, cursors);
         self.complete_all(completions);
     }
 
-    /// Reads an own post back into the store if it precedes the head. An earlier attempt stored it,
-    /// and the node does not send the edits or the deletion that may have followed.
+    /// Fetches a channel post of this device into the store again, if the post's seq is at or
+    /// before the channel's head.
+    ///
+    /// Such a post was stored by an earlier attempt to send it. It may have been edited or deleted
+    /// since, and the node does not send those changes.
     pub(super) fn refetch_if_before_head(&mut self, receipt: &SendReceipt) {
         let head = self.channels.heads.get(&receipt.conversation);
         if self.persistence.enabled && head.is_some_and(|head| receipt.seq <= *head) {

@@ -20,9 +20,11 @@ use crate::store::ChainHead;
 
 #[derive(Debug, Default)]
 pub(super) struct HistoryCheck {
-    /// Whether the heads have been requested from the store and not returned yet.
+    /// Whether the core is waiting for the store to return the heads, which are the last stored
+    /// chain hashes of the conversations.
     awaiting_heads: bool,
-    /// The last message that was received in each conversation, if there is no store to ask.
+    /// The last message that was received in each conversation. Only a client without a store uses
+    /// this, since it cannot read the heads from the store.
     received: BTreeMap<ConversationId, ChainHead>,
     queue: VecDeque<(ConversationId, CheckStep)>,
     in_flight: BTreeMap<u64, (ConversationId, CheckStep)>,
@@ -49,7 +51,7 @@ impl HistoryCheck {
     pub(super) fn observe(&mut self, message: &frames::Message) {
         let Ok(conversation) = ConversationId::from_bytes(&message.conversation) else { return };
         if self.received.get(&conversation).is_none_or(|head| head.seq.0 < message.seq) {
-            // A copy, which does not keep the whole frame in memory.
+            // Copy the chain hash, so that it does not keep the whole frame in memory.
             let seq = Seq(message.seq);
             let chain = Bytes::copy_from_slice(&message.chain);
             self.received.insert(conversation, ChainHead { conversation, seq, chain });
@@ -85,8 +87,8 @@ impl HistoryCheck {
         self.queue.push_back((conversation, step));
     }
 
-    /// Whether all comparisons have finished. Nothing is confirmed until then, because a seq from a
-    /// different history is meaningless.
+    /// Whether all comparisons have finished. The client sends no confirmations until then, because
+    /// its seqs may refer to a history that the cluster no longer has.
     pub(super) fn is_verified(&self) -> bool {
         let is_comparison = |step: &CheckStep| matches!(step, CheckStep::CompareHead(_));
         let steps = self.queue.iter().chain(self.in_flight.values());
@@ -151,7 +153,6 @@ impl HistoryCheck {
         }
     }
 
-    /// Queues the requests in flight again, for the next connection.
     /// Returns the conversation that a request in flight reads.
     pub(super) fn conversation_of(&self, request_id: u64) -> Option<ConversationId> {
         self.in_flight.get(&request_id).map(|(conversation, _)| *conversation)

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Maximum number of queued or in-flight messages across all conversations. That is a few seconds
-/// of a fast bot, or a few MiB at typical sizes.
+/// Maximum number of queued or in-flight messages across all conversations. That is what a fast bot
+/// sends in a few seconds, or a few MiB at typical sizes.
 pub(super) const OUTBOX_MAX: usize = 4096;
 /// Maximum number of in-flight messages per conversation. Enough for 1,000 messages per second at a
 /// round-trip time of 50 ms.
@@ -13,32 +13,37 @@ pub(super) const PIPELINE_MAX: usize = 64;
 pub(super) const HISTORY_CHECKS_MAX: usize = 4;
 /// Number of pages that are refetched for a discarded conversation. Older ones are read on demand.
 pub(super) const REFILL_PAGES: u32 = 10;
-/// Minimum time between two rounds of confirmations, with a store. Each round needs an fsync, which
-/// should not happen per message. Too short for a user to notice.
+/// Minimum time between two rounds of confirmations, for a client with a store.
+///
+/// Each round needs an fsync, and one fsync per message would be too many. The delay is too short
+/// for a user to notice.
 pub(super) const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of pending history reads of the application.
 pub(super) const READS_MAX: usize = 64;
-/// Maximum number of conversations with a tracked gap. Further gaps are detected again by the next
-/// message.
+/// Maximum number of conversations with a tracked gap. A gap that is not tracked is detected again
+/// when the conversation's next message arrives.
 pub(super) const GAPS_MAX: usize = 256;
 /// Maximum number of messages per conversation that are buffered behind a gap. Further ones are
 /// read from history.
 pub(super) const GAP_MESSAGES_MAX: usize = 128;
-/// Maximum number of changes per conversation that are buffered behind a gap. The next connection
-/// resends further ones.
+/// Maximum number of changes per conversation that are buffered behind a gap. Further changes are
+/// dropped, and the node resends them on the next connection.
 pub(super) const BUFFERED_CHANGES_MAX: usize = 256;
 /// Maximum length of the presence watch list. Nodes refuse longer ones.
 pub(crate) const WATCHED_USERS_MAX: usize = 500;
-/// Delay before that list is sent again, if a node had no room for an entry. It doubles each time.
+/// Delay before the presence watch list is sent again, after a node refused an entry because it had
+/// reached a limit. The delay doubles each time.
 pub(super) const WATCH_RETRY_INITIAL: Duration = Duration::from_secs(2);
-/// Upper bound of that delay.
+/// Upper bound of the delay before the presence watch list is sent again.
 pub(super) const WATCH_RETRY_MAX: Duration = Duration::from_secs(60);
-/// Maximum number of seqs of own messages that are remembered per conversation until delivery
-/// reaches them.
+/// Maximum number of seqs of the device's own messages that are remembered per conversation. A seq
+/// is remembered until all earlier messages have been received.
 pub(super) const OWN_SEQS_MAX: usize = 1024;
-/// Number of consecutive own messages after which they are confirmed even though nothing was
-/// received. A new connection is sent all unconfirmed messages: one page is cheap, but a bot's
-/// output of a whole day would slow down both the node and the bot.
+/// After this many consecutive messages of its own, the device confirms them even though it has
+/// received nothing.
+///
+/// A node sends all unconfirmed messages to each new connection. One page of them is cheap, but a
+/// bot's output of a whole day would slow down both the node and the bot.
 pub(super) const OWN_UNCONFIRMED_MAX: u64 = 100;
 /// Maximum number of confirmations whose result the application is waiting for.
 pub(super) const CONFIRM_TICKETS_MAX: usize = 4096;
@@ -62,8 +67,10 @@ pub(super) const PING_AFTER: Duration = Duration::from_millis(100);
 /// time is added to it and to [`STALL_TIMEOUT`], to allow for distant nodes.
 pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_millis(300);
 /// If a replacement node has not sent `Welcome` after this time, a third node is dialled in
-/// parallel. It usually takes a millisecond, and by then a failover has used half of its budget of
-/// one second.
+/// parallel.
+///
+/// A `Welcome` usually takes a millisecond. When this timeout expires, the failover has already
+/// used half of its budget of one second.
 pub(super) const WELCOME_TIMEOUT: Duration = Duration::from_millis(100);
 /// If a responsive node leaves a request unanswered for this long, the client tries another node,
 /// because this one may be partitioned from its peers.
@@ -73,48 +80,61 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const FAILOVER_BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Upper bound of the time between such failovers.
 pub(super) const FAILOVER_BACKOFF_MAX: Duration = Duration::from_secs(16);
-/// A `GoAway` within this time of the previous one suggests that no node can serve.
+/// If a `GoAway` arrives within this time of the previous one, the client suspects that no node can
+/// serve it.
 pub(super) const GO_AWAY_SERIES: Duration = Duration::from_secs(10);
-/// The client then moves on only after half to all of this time. A node closes the connection five
-/// seconds after `GoAway`.
+/// After a `GoAway` that follows another within `GO_AWAY_SERIES`, the client waits between half and
+/// all of this time before it moves to another node.
+///
+/// A node closes the connection five seconds after `GoAway`.
 pub(super) const GO_AWAY_DELAY: Duration = Duration::from_secs(5);
-/// How long after `GoAway` the client looks for another node while its connection stays open. A node
-/// that must stop serving has closed it by then, and one that only had many clients lets it stay.
+/// How long after `GoAway` the client looks for another node while its connection stays open.
+///
+/// A node that must stop serving has closed the connection within this time. If the connection is
+/// still open, the node sent `GoAway` only because it had many clients, and lets the client stay.
 pub(super) const GO_AWAY_SEARCH: Duration = Duration::from_secs(10);
 /// How long the client waits for the lookup of the host names in a `GoAway`, before it dials a node
 /// that it already knows instead.
 pub(super) const GO_AWAY_LOOKUP_WAIT: Duration = Duration::from_millis(100);
-/// A replacement connection that falls silent within this time after its grace period suggests a
-/// large frame on a slow link. Failing over again would restart that frame.
+/// If a replacement connection falls silent within this time after its grace period, a large frame
+/// is probably being sent over a slow link. Failing over again would restart that transfer.
 pub(super) const SLOW_LINK_WINDOW: Duration = Duration::from_secs(5);
-/// First grace period on a suspected slow link; it quadruples with each further failover.
-/// The transport's keep-alive, which sees partial frames, still detects a dead node.
+/// First grace period on a suspected slow link. During a grace period, silence does not cause a
+/// failover. The period quadruples with each further failover.
+///
+/// A dead node is still detected by the transport's keep-alive, which sees partial frames.
 pub(super) const SLOW_LINK_GRACE_MIN: Duration = Duration::from_secs(1);
 /// Upper bound of that grace period. It allows for a history page at 64 kbit/s.
 pub(super) const SLOW_LINK_GRACE_MAX: Duration = Duration::from_secs(64);
-/// Added to [`SILENCE_TIMEOUT`] and [`STALL_TIMEOUT`] during a slow transfer. Its progress shows
-/// once per TLS record or QUIC window update, which is every two seconds at 64 kbit/s.
+/// Added to [`SILENCE_TIMEOUT`] and [`STALL_TIMEOUT`] during a slow transfer.
+///
+/// The client only sees progress once per TLS record or QUIC window update, which is every two
+/// seconds at 64 kbit/s.
 pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for establishing the transport, and again for the node's response to `Hello`.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a gap may close by itself before history is read. The response with the seq of an own
-/// message can lag this far behind a later delivery.
+/// How long to wait for a gap to close by itself before reading history.
+///
+/// The missing seq may belong to the device's own message. The node's response to that send, which
+/// gives the seq, can arrive this long after a later message is delivered.
 pub(super) const GAP_GRACE: Duration = Duration::from_millis(30);
 
 /// Delay before the first retry of a refused request.
 pub(super) const BACKOFF_INITIAL: Duration = Duration::from_millis(20);
 /// Maximum delay between retries. Many of them fit in a send timeout.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// Maximum delay between two rounds of dials in the background, where nobody waits and each
-/// attempt wakes a phone's radio.
+/// Maximum delay between two rounds of dials while the application is in the background. No user is
+/// waiting then, and each attempt wakes a phone's radio.
 pub(super) const BACKGROUND_BACKOFF_MAX: Duration = Duration::from_secs(120);
 
 /// The access token is refreshed when a quarter of its lifetime or this much is left, whichever is
 /// less.
 pub(super) const REFRESH_MARGIN_MAX: Duration = Duration::from_secs(60);
-/// Minimum time between two scheduled refreshes. If the nodes' clocks differ by more than a token's
-/// lifetime, a new token can look expired already.
+/// Minimum time between two scheduled token refreshes.
+///
+/// If the nodes' clocks differ by more than a token's lifetime, a new token can look expired
+/// already, and would otherwise be refreshed again at once.
 pub(super) const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
 const _: () =

@@ -1,21 +1,23 @@
 //! The outbox: messages that are queued or in flight, in one FIFO queue per conversation.
 //!
 //! A queue gives its messages consecutive order numbers (per device and conversation), so that they
-//! can be pipelined without being reordered. If it does not know the next number, at the start or
-//! after a refusal, it sends one message without a number and continues from the number that the
-//! node assigns. The cluster deduplicates an unnumbered message by its id, so nothing is stored
-//! twice.
+//! can be pipelined without being reordered. At the start or after a refusal, the queue does not
+//! know the next number. It then sends one message without a number, and continues from the number
+//! that the node assigns. The cluster deduplicates an unnumbered message by its id, so nothing is
+//! stored twice.
 //!
-//! Numbers alone do not order the messages of two runs of a client: attempts of the earlier run may
-//! still be in flight with the numbers that the later run is about to use. So every attempt also
-//! names its predecessor, and is stored directly after that message or not at all.
+//! Numbers alone do not keep messages in order across a restart of the client: attempts of the
+//! earlier run may still be in flight with the numbers that the later run is about to use. So every
+//! attempt also names its predecessor, and the cluster stores it directly after that message or not
+//! at all.
 //!
 //! If a send times out while its outcome is unknown, the caller gets that error, but the message
 //! stays in the queue until it is answered. An attempt may still be in flight on some node, and
 //! later messages must not overtake it.
 //!
-//! For the same reason, a refusal that can be reversed (such as "not a member") is final only when
-//! no unanswered attempt can succeed any more. Until then the message is retried.
+//! For the same reason, some refusals are not final at once. If the cause of a refusal can go away
+//! (such as "not a member"), an earlier unanswered attempt may still succeed. The message is
+//! retried until that is no longer possible.
 
 mod keys;
 mod queue;
@@ -81,7 +83,8 @@ impl Outbox {
             let queue = self.queues.entry(conversation).or_default();
             let order = request.order.take();
             let mut send = PendingSend::new(ticket, request);
-            // The previous run may have sent it just before it stopped.
+            // The previous run may have sent this message just before it stopped, so treat it as an
+            // attempt with an unknown outcome.
             send.lost_at = Some(Duration::ZERO);
             queue.sends.push_back(send);
             queue.restore_order(order);
@@ -145,8 +148,8 @@ impl Outbox {
         self.tickets.get(&ticket).map(|(conversation, _)| *conversation)
     }
 
-    /// Returns the next message to write and marks it as in flight. Where `can_send` is false, only
-    /// MLS handshakes are returned.
+    /// Returns the next message to write and marks it as in flight. For a conversation for which
+    /// `can_send` returns false, only MLS handshakes are returned.
     pub(super) fn poll_request(
         &mut self,
         can_send: impl Fn(ConversationId) -> bool,
@@ -194,7 +197,8 @@ impl Outbox {
             self.queues.get_mut(&conversation).expect("a ticket's conversation has a queue");
         let send = queue.on_stored(ticket, stored);
         if !self.exclusive_sender {
-            // Another process may take the next number.
+            // Another process that sends as this device may use the next order number, so treat
+            // that number as unknown.
             queue.invalidate_numbering();
         }
         self.mark_dirty(conversation);
@@ -224,8 +228,8 @@ impl Outbox {
             self.queues.get_mut(&conversation).expect("a ticket's conversation has a queue");
         let send = queue.find_mut(ticket).expect("a ticket's message is in its queue");
         if send.state != SendState::InFlight {
-            // The response is to an attempt on an earlier connection. The next attempt gets its
-            // own.
+            // This response is to an attempt on an earlier connection. Ignore it: the next attempt
+            // will get its own response.
             return None;
         }
         let code = problem.known_code();
@@ -244,9 +248,9 @@ impl Outbox {
         } else if numbered
             && (code == Some(ProblemCode::Conflict) || permanent && send.unresolved > 0)
         {
-            // Another process of this device may have used the number, or an earlier attempt may be
-            // stored under a different one. Retry without a number, so that the cluster
-            // deduplicates by id.
+            // Another process of this device may have used this order number, or an earlier attempt
+            // of this message may be stored under a different number. Retry without a number, so
+            // that the cluster deduplicates the message by its id.
             send.state = SendState::Ready;
             queue.invalidate_numbering();
         } else if problem.retryable || problem.unknown || send.may_still_succeed(now, code) {
@@ -307,13 +311,15 @@ impl Outbox {
         Some(Completion::Sent(ticket, Err(SendError::Unknown)))
     }
 
-    /// Removes a message of which no attempt can succeed any more.
+    /// Removes a message, but only if none of its attempts can still succeed.
     pub(super) fn discard(&mut self, ticket: Ticket) -> Option<Completion> {
         let queue = self.queues.get(&self.conversation_of(ticket)?)?;
         let position = queue.sends.iter().position(|send| send.ticket == ticket)?;
         let send = &queue.sends[position];
-        // An earlier run stored a message's order number before it sent it. The exception is the
-        // first message of a queue, which is sent without a number while the numbering is unknown.
+        // Check whether an earlier run may have sent the message. That run would have persisted the
+        // message's order number before sending it, so a message without a number was not sent. The
+        // exception is the first message of a queue, which is sent without a number while the
+        // numbering is unknown.
         let was_written_earlier =
             send.lost_at.is_some() && (send.request.order.is_some() || position == 0);
         if send.unresolved > 0 || was_written_earlier {

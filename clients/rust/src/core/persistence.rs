@@ -25,8 +25,8 @@ pub(super) struct Persistence {
     pub(super) needs_sync: bool,
     /// No confirmation is sent before this time.
     next_confirm_at: Duration,
-    /// Conversations that were discarded on this connection. A new connection must deliver their
-    /// messages again.
+    /// Conversations whose stored history was discarded during this connection. A new connection
+    /// must deliver their messages again.
     invalidated: BTreeSet<ConversationId>,
 }
 
@@ -34,7 +34,8 @@ impl Core {
     /// Restores the state of a previous run and enables persistence.
     pub(crate) fn restore(&mut self, state: StoredState) {
         self.update_nodes(state.nodes, AddressSource::NodeList);
-        // Enabled only now, so that the restored nodes are not recorded again.
+        // Enable persistence only after the node list is restored, so that the restored list is not
+        // written to the store again.
         self.persistence.enabled = true;
         self.resume_token = state.resume_token;
         self.outbox.restore(state.outbox, &state.conversations);
@@ -43,7 +44,8 @@ impl Core {
             if !self.skip_backlog
                 && let Some(skipped) = stored.skipped.take()
             {
-                // This run must see every message, so it goes back to those that were skipped.
+                // An earlier run let a node skip messages, but this run must see every message.
+                // Move the delivery cursor back to before the skipped ones.
                 stored.local.delivered = stored.local.delivered.min(skipped.after);
                 let local = stored.local;
                 self.record(Record::Cursors { conversation, local, confirmed: stored.confirmed });
@@ -78,7 +80,8 @@ impl Core {
         }
     }
 
-    /// Keeps what the history check needs of delivered messages, unless a store does.
+    /// If the client has no store, remembers each conversation's newest delivered message for the
+    /// history check.
     pub(super) fn observe_heads(&mut self, messages: &[proto::frames::Message]) {
         if !self.persistence.enabled {
             messages.iter().for_each(|message| self.history_check.observe(message));
@@ -99,7 +102,8 @@ impl Core {
         self.reconnect_if_invalidated(now);
     }
 
-    /// Called for a new connection, which delivers everything after the cluster's own cursors.
+    /// Clears the set of discarded conversations. This is called for a new connection, on which the
+    /// node delivers everything after the cluster's cursors again.
     pub(super) fn clear_invalidated(&mut self) {
         self.persistence.invalidated.clear();
     }
@@ -116,7 +120,8 @@ impl Core {
         }
     }
 
-    /// Handles the end of a comparison. `diverged` is the conversation if its history differs.
+    /// Handles the result of comparing one conversation's stored history with the cluster's.
+    /// `diverged` holds the conversation's id if the two differ.
     pub(super) fn on_history_checked(&mut self, now: Duration, diverged: Option<ConversationId>) {
         if let Some(conversation) = diverged {
             self.invalidate_conversation(conversation);
@@ -153,8 +158,8 @@ impl Core {
         }
     }
 
-    /// Returns whether confirmations may be sent now. With a store, rounds are rate limited and
-    /// each is preceded by an fsync.
+    /// Returns whether the pending confirmations may be sent now. With a store, they are sent in
+    /// rate-limited rounds, and each round is preceded by an fsync.
     pub(super) fn try_start_confirm_round(&mut self, now: Duration) -> bool {
         if !self.persistence.enabled {
             return !self.confirmations_suspended();
@@ -177,8 +182,10 @@ impl Core {
         (pending && !blocked).then_some(self.persistence.next_confirm_at)
     }
 
-    /// Whether confirmations are suspended because the stored history may be stale, so that new
-    /// messages may have been dropped as duplicates.
+    /// Whether confirmations are suspended because the stored history may be out of date.
+    ///
+    /// In that case, new messages with reused seqs may have been wrongly dropped as duplicates, and
+    /// must not be confirmed.
     pub(super) fn confirmations_suspended(&self) -> bool {
         !self.persistence.invalidated.is_empty() || !self.history_check.is_verified()
     }
@@ -199,22 +206,24 @@ impl Core {
         }
     }
 
-    /// Stops the client after a store error. Pending writes are dropped, because their records are
-    /// not durable.
+    /// Stops the client after a store error. Frames that were about to be written to the network
+    /// are dropped, because the records that they depend on are not durable.
     pub(crate) fn on_store_failed(&mut self, reason: String) {
         if !self.stopped {
             self.incoming.push_back(ClientEvent::StoreFailed { reason });
         }
         self.stop();
-        // The keyring's later changes would build on some that the store may lack.
+        // Drop the keyring, because its later changes would depend on changes that the store may
+        // not have saved.
         self.encryption.drop_keys();
         self.actions.retain(|action| {
             !matches!(action, Action::Write(..) | Action::ConfirmRead(..) | Action::RequestKeys(..))
         });
     }
 
-    /// Stops the client after [`Core::record_secrets`] has failed. Everything that this iteration
-    /// has produced may rest on a wrong answer of the keys, so none of it is stored, sent or shown.
+    /// Stops the client after [`Core::record_secrets`] has failed. Anything that this iteration has
+    /// produced may be based on a wrong result from the keyring, so none of it is stored, sent or
+    /// shown.
     pub(crate) fn on_keys_failed(&mut self, reason: String) {
         self.incoming.truncate(self.recorded);
         self.actions.retain(|action| matches!(action, Action::Close(_)));

@@ -19,7 +19,7 @@ pub(super) struct Session {
     rejected: bool,
     /// When the current token replaced the previous one.
     replaced_at: Duration,
-    /// The current token replaced a rejected one, and no node has accepted it yet.
+    /// Whether the current token replaced a rejected one and has not been accepted by any node yet.
     unproven: bool,
 }
 
@@ -37,7 +37,8 @@ enum RefreshState {
 pub(super) enum RejectionAction {
     /// Refresh it now.
     Refresh,
-    /// A refresh is in progress, or the rejection may be of the previous token.
+    /// Do nothing for now. Either a refresh is in progress, or the node may have rejected the
+    /// previous token and not the current one.
     Wait,
     /// The replacement of a rejected token was rejected too, so the session is over.
     EndSession,
@@ -83,7 +84,8 @@ impl Session {
 
     /// Handles the rejection of the token on a connection that was started at `started_at`.
     pub(super) fn on_rejected(&mut self, started_at: Duration) -> RejectionAction {
-        // The node may have refused the previous token.
+        // The connection was started before the token was replaced, so the node may have rejected
+        // the previous token.
         if started_at < self.replaced_at {
             return RejectionAction::Wait;
         }
@@ -103,8 +105,8 @@ impl Session {
     pub(super) fn on_refreshed(&mut self, now: Duration, credentials: Credentials) {
         self.credentials = credentials;
         self.refresh_state = RefreshState::Idle;
-        // A connection can last for days, so the next refresh cannot wait for another `Welcome` to
-        // schedule it.
+        // Schedule the next refresh now. Normally a `Welcome` schedules it, but a connection can
+        // last for days without another `Welcome`.
         self.refresh_at = self.due_at(now).map(|at| at.max(now + REFRESH_INTERVAL_MIN));
         self.unproven = std::mem::take(&mut self.rejected);
         self.replaced_at = now;
@@ -123,8 +125,8 @@ impl Session {
         }
     }
 
-    /// Returns true if `token` is the current one and no refresh is under way, and marks one as in
-    /// flight.
+    /// Marks a refresh as in flight and returns true, provided that `token` is the current token
+    /// and no refresh is under way.
     pub(super) fn start_refresh_of(&mut self, token: &str) -> bool {
         let starts =
             self.refresh_state == RefreshState::Idle && self.credentials.access_token == token;
@@ -134,7 +136,8 @@ impl Session {
         starts
     }
 
-    /// Returns true, once, when a refresh is due, and marks it as in flight.
+    /// If a refresh is due, marks it as in flight and returns true. Later calls return false until
+    /// the next refresh is due.
     pub(super) fn start_refresh_if_due(&mut self, now: Duration) -> bool {
         let due = self.timeout().is_some_and(|at| at <= now);
         if due {

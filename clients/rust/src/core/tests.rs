@@ -120,8 +120,8 @@ impl Harness {
         (harness, conn)
     }
 
-    /// Stops the client and starts a new one that remembers nothing. Tickets and results carry
-    /// over.
+    /// Stops the client and starts a new one that remembers nothing. The harness keeps its ticket
+    /// counter and the results of earlier sends.
     fn restart(&mut self) {
         self.core.stop();
         self.drain_actions();
@@ -246,7 +246,7 @@ impl Harness {
 
     fn reply_problem(&mut self, conn: ConnectionId, send: &frames::Send, code: ProblemCode) {
         let problem = proto::Problem::from_code(code).with_expected(1);
-        // Without a retry delay, only the client's own backoff applies.
+        // Set no retry delay in the problem, so that only the client's own backoff applies.
         let problem = frames::Problem { retry_after_ms: 0, ..problem.into() };
         self.reply(conn, send, sent::Result::Problem(problem));
     }
@@ -291,7 +291,8 @@ fn message(seq: u64) -> frames::Message {
     }
 }
 
-/// With a token, the next connection resumes, and does not compare histories.
+/// Returns a frame that gives the client a resume token. With a token, the next connection resumes,
+/// and the client does not compare its history with the cluster's.
 fn resume_token() -> ServerFrame {
     ServerFrame::Resume(frames::Resume { token: "token".into(), reset: false })
 }

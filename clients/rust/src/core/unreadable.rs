@@ -2,7 +2,8 @@
 //! covers one that the device could not decrypt. This also applies to a client without keys.
 //!
 //! Another device may have enabled encryption at any time, so every message that is not known to be
-//! plaintext counts. The cluster ignores the ranges in an unencrypted conversation.
+//! plaintext is treated as possibly encrypted. In an unencrypted conversation, the cluster ignores
+//! the unreadable ranges that result.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +13,12 @@ use proto::frames;
 
 use crate::EncryptionStatus;
 
-/// What the messages received in this run show about each conversation.
+/// For each conversation, the point up to which it is known to be unencrypted, judging by the
+/// messages received in this run.
 #[derive(Debug, Default)]
 pub(super) struct EncryptionBoundaries {
-    /// Encryption is permanent, so no message before a plaintext one is encrypted.
+    /// The seq of each conversation's last known plaintext message. Encryption is permanent, so no
+    /// message before it is encrypted.
     last_plaintext: BTreeMap<ConversationId, Seq>,
 }
 

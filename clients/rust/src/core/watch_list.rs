@@ -1,7 +1,7 @@
-//! The users whose presence is watched, and when to send that list again.
+//! Tracks the users whose presence is watched, and when to send that list again.
 //!
 //! A node that is at one of its limits drops entries from the list, and does not restore them when
-//! it has room again. The client therefore repeats the list until no entry is refused.
+//! it has capacity again. The client therefore repeats the list until no entry is refused.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ impl WatchList {
         self.users = Some(users);
     }
 
-    /// Returns the list to send now, which replaces any pending retry.
+    /// Returns the list to send now, and cancels any pending retry.
     pub(super) fn start_sending(&mut self) -> Option<&[UserId]> {
         self.retry_at = None;
         self.users.as_deref()
@@ -34,7 +34,8 @@ impl WatchList {
         self.refusals = 0;
     }
 
-    /// Schedules a retry, unless one is pending: the refusals of one list can come in several frames.
+    /// Schedules sending the list again, unless a retry is already pending. One may be pending
+    /// because a node can refuse the entries of one list in several frames.
     pub(super) fn on_refused(&mut self, now: Duration, jitter: &mut Jitter) {
         if self.retry_at.is_none() {
             let doubled = WATCH_RETRY_INITIAL.saturating_mul(2_u32.saturating_pow(self.refusals));

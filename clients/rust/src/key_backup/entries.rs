@@ -1,5 +1,5 @@
-//! The entries of a backup, and the decisions about them that need no IO: what to upload next, and
-//! what an entry means for the cluster's history.
+//! Decides, without any IO, which entries to upload to the key backup next, and how to apply a
+//! downloaded entry given the cluster's history.
 
 use api_types::key_backup::KeyBackupEntry;
 use api_types::scalars::Base64;
@@ -18,7 +18,8 @@ use crate::{EncryptionStatus, MessagePage, timeline};
 pub(super) const BATCH_ENTRIES_MAX: usize = 500;
 /// The cluster's limit on the data of one request.
 const BATCH_BYTES_MAX: usize = 256 * 1024;
-/// The nonce and the tag of an entry, and the two bytes that a new check of its signer may add.
+/// The bytes that an entry needs besides its content: the nonce, the authentication tag, and two
+/// bytes by which the content may grow when its signer's approval status is updated.
 const OVERHEAD_BYTES: usize = 30;
 
 /// A message's id with the plaintext of its entry.
@@ -28,12 +29,14 @@ pub(super) fn to_wire(entry: Entry) -> KeyBackupEntry {
     KeyBackupEntry { id: entry.id, data: Base64(STANDARD.encode(entry.data)) }
 }
 
-/// Data that is not base64 becomes empty, so the entry counts as damaged.
+/// Converts an entry from its REST form. If its data is not valid base64, the data becomes empty,
+/// so that the entry counts as damaged.
 pub(super) fn from_wire(entry: &KeyBackupEntry) -> Entry {
     Entry { id: entry.id.clone(), data: STANDARD.decode(&entry.data.0).unwrap_or_default() }
 }
 
-/// Returns the first due messages that fit in one request, and whether more may be due.
+/// Returns the next messages that are due for upload, as many as fit in one request, and whether
+/// more may be due.
 pub(super) fn next_upload(store: &mut dyn Store) -> Result<(Vec<MessageEntry>, bool), StoreError> {
     let due = store.marked(KeyBackupMark::Due, BATCH_ENTRIES_MAX)?;
     let mut batch = Vec::new();
@@ -54,7 +57,7 @@ pub(super) fn next_upload(store: &mut dyn Store) -> Result<(Vec<MessageEntry>, b
     Ok((batch, is_full))
 }
 
-/// What to do with some entries.
+/// The actions that restoring a set of downloaded entries requires.
 #[derive(Debug, Default)]
 pub(super) struct RestorePlan {
     pub(super) records: Vec<Record>,
@@ -65,7 +68,8 @@ pub(super) struct RestorePlan {
 }
 
 impl RestorePlan {
-    /// Decides about an entry, given a page of history that was just read and covers its seq.
+    /// Adds to the plan the actions that restore one backup entry. `page` is a page of history that
+    /// was just read and covers the entry's seq.
     pub(super) fn add(
         &mut self,
         id: CanonicalId,
@@ -85,7 +89,8 @@ impl RestorePlan {
         let name = shown_name(&content);
         let relation = content.body.as_ref().and_then(|body| body.relation.as_ref());
         if relation.is_some_and(|relation| relation.seq <= page.expired.0) {
-            // Its target has expired. The store marks an erased relation for deletion.
+            // The relation's target has expired, so erase the relation. The store then marks its
+            // backup entry for deletion.
             let relation = Some(frames::Relation::default());
             content.body = Some(frames::MessageBody { relation, ..frames::MessageBody::default() });
         }

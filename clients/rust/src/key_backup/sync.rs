@@ -1,6 +1,7 @@
-//! The requests that bring a backup and the device's store up to date with each other.
+//! The requests that synchronise the key backup and the device's store, in both directions.
 //!
-//! A mark is cleared only after the cluster has acknowledged its request, so every step can be
+//! A mark on a stored message says that its backup entry must be uploaded, downloaded or deleted. A
+//! mark is cleared only after the cluster has acknowledged the request, so every step can be
 //! interrupted and repeated.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -25,7 +26,7 @@ use crate::{
 };
 
 pub(crate) const ENTRIES_PATH: &str = "/v1/users/me/key-backup/entries";
-/// The largest page of history.
+/// The maximum number of messages in a page of history.
 const HISTORY_PAGE_MESSAGES: u32 = 100;
 
 /// A client with the key of its backup. The caller holds the backup's lock.
@@ -35,7 +36,8 @@ pub(super) struct BackupSync<'a> {
 }
 
 impl BackupSync<'_> {
-    /// Handles all marks. Deletions go first, because they work even when the quota is exceeded.
+    /// Does the backup work that the messages' marks ask for. Deletions go first, because they work
+    /// even when the quota is exceeded.
     pub(super) async fn run(
         &self,
         download: bool,
@@ -52,7 +54,7 @@ impl BackupSync<'_> {
         self.upload_messages().await
     }
 
-    /// Reads every entry.
+    /// Downloads and restores every entry of the backup.
     pub(super) async fn restore(&self) -> Result<RestoreReport, KeyBackupError> {
         let mut report = RestoreReport { restored: 0, damaged: self.download_identities().await? };
         let mut after = Some(String::new());
@@ -66,7 +68,7 @@ impl BackupSync<'_> {
         Ok(report)
     }
 
-    /// Reads the entries of the stored messages that this device cannot decrypt.
+    /// Downloads the backup entries of the stored messages that this device cannot decrypt.
     async fn fill_missing(&self) -> Result<(), KeyBackupError> {
         let mut missing: BTreeSet<CanonicalId> =
             self.marked(KeyBackupMark::Missing).await?.into_iter().collect();
@@ -90,7 +92,8 @@ impl BackupSync<'_> {
         Ok(())
     }
 
-    /// Fills the messages of these entries, after reading them from the cluster's history.
+    /// Reads the messages of these entries from the cluster's history, and restores their content
+    /// from the entries.
     async fn restore_entries(
         &self,
         encrypted: &[KeyBackupEntry],
@@ -106,7 +109,8 @@ impl BackupSync<'_> {
         }
         let mut changed = BTreeSet::new();
         while let Some(first) = remaining.front().map(|(id, _)| *id) {
-            // The entry proves that the message was encrypted, whatever the history now claims.
+            // Tell the keyring that this message was encrypted. Its backup entry proves that,
+            // whatever the cluster's history now claims.
             let CanonicalId { conversation, seq } = first;
             self.client
                 .with_keys(move |keys| keys.on_ciphertext_stored(conversation, seq.0))
@@ -132,8 +136,8 @@ impl BackupSync<'_> {
         Ok(())
     }
 
-    /// Reads, and thereby stores, the page that starts at `first`. It is empty if the user may no
-    /// longer read the conversation.
+    /// Reads the page of history that starts at `first`, which also saves it in the store. The page
+    /// is empty if the user may no longer read the conversation.
     async fn history_from(&self, first: CanonicalId) -> Result<MessagePage, RequestError> {
         let query = HistoryQuery {
             conversation: Recipient::Conversation(first.conversation),
@@ -170,7 +174,7 @@ impl BackupSync<'_> {
         Ok(damaged)
     }
 
-    /// Returns false if the entry is damaged.
+    /// Merges one downloaded identity into the trust store. Returns false if the entry is damaged.
     async fn merge_identity(&self, entry: &KeyBackupEntry) -> Result<bool, RequestError> {
         let key = self.key.clone();
         let entry = entries::from_wire(entry);
@@ -190,13 +194,15 @@ impl BackupSync<'_> {
         if due.is_none_or(|due| due.is_empty()) {
             return Ok(());
         }
-        // Another device may have uploaded a later version, which must not be overwritten.
+        // Download before uploading. Another device may have uploaded a later version of an
+        // identity, which must not be overwritten.
         self.download_identities().await?;
         let due = self.client.with_keys(|keys| keys.trust().entries_to_upload()).await?;
         for (owner, identity) in due.unwrap_or_default() {
             let entry = backup::encrypt_identity(&self.key, &self.client.user, &owner, &identity);
             self.update(vec![entries::to_wire(entry)], Vec::new()).await?;
-            // Merging the same version marks it as uploaded.
+            // Merge the version that was just uploaded back into the trust store, which marks it as
+            // uploaded.
             self.change_trust(move |trust| trust.merge_entry(&owner, &identity)).await?;
         }
         Ok(())
@@ -222,8 +228,11 @@ impl BackupSync<'_> {
         }
     }
 
-    /// Gives the entries what this device knows now about their signers. A device that restores
-    /// them may never see a signer that has been signed out since.
+    /// Before the entries are uploaded, updates them with what this device now knows about their
+    /// signers' approval.
+    ///
+    /// A device that restores them later may be unable to check a signer itself, if that signer has
+    /// been signed out by then.
     async fn recheck_signers(
         &self,
         mut batch: Vec<MessageEntry>,

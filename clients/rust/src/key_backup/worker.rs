@@ -15,17 +15,18 @@ use crate::store::index::initial_mark;
 use crate::store::{KeyBackupMark, Record};
 use crate::{Client, RequestError};
 
-/// Changes within this delay share one request.
+/// How long the task waits before it uploads, so that changes within this time share one request.
 const BATCH_DELAY: Duration = Duration::from_millis(250);
-/// The first interval between downloads after an unreadable message, and the first delay after a
-/// failure. Both double up to [`INTERVAL_MAX`].
+/// The initial value of two delays: the interval between downloads after a message could not be
+/// decrypted, and the delay before a retry after a failure. Both double up to [`INTERVAL_MAX`].
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(300);
 
 /// State shared by the client's handles, its task and the backup's task.
 #[derive(Debug, Default)]
 pub(crate) struct KeyBackupSignals {
-    /// Held during every operation on the backup, so that none uses a key that another replaces.
+    /// Held during every operation on the backup, so that no operation uses a key while another is
+    /// replacing it.
     pub(super) exclusive: tokio::sync::Mutex<()>,
     changed: Notify,
     wants_download: AtomicBool,
@@ -38,7 +39,7 @@ impl KeyBackupSignals {
         self.changed.notify_one();
     }
 
-    /// Wakes the task if these store records may change a mark.
+    /// Wakes the backup's task if these store records may change a message's backup mark.
     pub(crate) fn on_records(&self, records: &[Record]) {
         let changes_messages = |record: &Record| {
             matches!(
@@ -54,7 +55,8 @@ impl KeyBackupSignals {
         }
     }
 
-    /// Schedules a download if the backup may have one of these messages that the device lacks.
+    /// Schedules a download if the device cannot read one of these messages and the backup may have
+    /// its content.
     pub(crate) fn on_messages_read(&self, messages: &[frames::Message]) {
         if messages.iter().any(|message| initial_mark(message) == Some(KeyBackupMark::Missing)) {
             self.request_download();
@@ -75,7 +77,8 @@ impl KeyBackupSignals {
     }
 }
 
-/// Starts the task. It ends with the client's task, and keeps that alive only during a round.
+/// Starts the backup's background task, which ends when the client's task ends. It keeps the
+/// client's task alive only while it is doing a round of work.
 pub(crate) fn spawn_worker(client: &Client) {
     let signals = client.backup.clone();
     client.spawn_background(|client| run(client, signals));

@@ -47,7 +47,7 @@ pub struct Device {
     pub is_current: bool,
 }
 
-/// What the user keeps from others.
+/// What the user hides from other users.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PrivacySettings {
     /// Whether senders see their messages only as delivered, and never as read.
@@ -56,7 +56,8 @@ pub struct PrivacySettings {
     pub hides_presence: bool,
 }
 
-/// What the cluster's operator allows users to do. Hide the controls for the rest.
+/// What the cluster's operator allows users to do. Applications should hide the controls for
+/// actions that are not allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policies {
     /// Who may start a direct conversation.
@@ -104,7 +105,8 @@ impl Account {
     /// The code `wrong_credentials`.
     pub async fn change_password(&self, old_password: &str, new_password: &str) -> Result<()> {
         let body = json!({ "oldPassword": old_password, "newPassword": new_password });
-        // A repetition would be refused, because the old password is no longer right.
+        // This request must not be retried. A retry after a success would be refused, because the
+        // old password is no longer right.
         let request = RestRequest {
             idempotent: false,
             ..json_request(Method::PUT, "/v1/users/me/password", &body)
@@ -128,7 +130,8 @@ impl Account {
         self.0.shared.send_request(json_request(Method::PUT, SETTINGS_PATH, &body)).await
     }
 
-    /// Returns what the operator allows. Offline, it returns the last answer.
+    /// Returns what the cluster's operator allows users to do. While offline, it returns the
+    /// cluster's last answer.
     pub async fn policies(&self) -> Result<Policies> {
         let policies: UserPolicies =
             self.0.shared.get_or_stored("/v1/policies", "policies").await?;
@@ -169,17 +172,19 @@ impl Account {
         self.0.shared.send_request(delete_request(format!("/v1/sessions/{id}"))).await
     }
 
-    /// Ends this device's session, stops the client, and deletes its messages, its keys and whatever
-    /// is still queued. Ask `KeyBackup::would_lose_history` first.
+    /// Ends this device's session, stops the client, and deletes its messages, its keys and
+    /// whatever is still queued. Ask `KeyBackup::would_lose_history` first.
     ///
-    /// If the cluster cannot be reached, nothing is deleted, because the session and its push
-    /// notifications would go on.
+    /// If the cluster cannot be reached, nothing is deleted, because the session would remain open
+    /// and push notifications would keep arriving.
     pub async fn sign_out(&self) -> Result<()> {
         self.end_session(delete_request("/v1/sessions/current")).await
     }
 
-    /// Deletes the account for good, and then does what `sign_out` does. `password` is needed if the
-    /// account has one. With `erases_messages`, the user's messages and files go for everybody.
+    /// Deletes the account permanently, and then does what `sign_out` does.
+    ///
+    /// `password` is needed if the account has one. With `erases_messages`, the user's messages and
+    /// files are deleted for everybody.
     pub async fn delete(&self, password: Option<String>, erases_messages: bool) -> Result<()> {
         let messages =
             Some(if erases_messages { MessagePolicy::Erase } else { MessagePolicy::Keep });
@@ -194,7 +199,8 @@ impl Account {
             let is_sign_out = request.body.is_none();
             match shared.send_request(request).await {
                 Ok(()) => {}
-                // The session is over already, possibly through an earlier attempt.
+                // These errors mean that the session has already ended, possibly through an earlier
+                // attempt to sign out. Treat that as success.
                 Err(error)
                     if is_sign_out
                         && (matches!(error, SynodError::SignedOut { .. })

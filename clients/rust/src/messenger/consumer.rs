@@ -1,8 +1,10 @@
-//! Hands unread messages to a bot, with the user's read position as the consumer's offset.
+//! Passes unread messages to a bot's handler. The user's read position records how far the bot has
+//! got, like a consumer's offset in a message queue.
 //!
-//! Delivery cannot be the offset: a device confirms a message before the bot has handled it, and a
-//! bot that has lost its directory is a new device, which starts at the end. The read position belongs
-//! to the user and is replicated, so a bot needs no storage of its own.
+//! The delivery cursor cannot serve as the offset, for two reasons. A device confirms delivery
+//! before the bot has handled the message. And a bot that has lost its directory is a new device,
+//! which starts at the end of each conversation. The read position belongs to the user and is
+//! replicated, so a bot needs no storage of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,9 +32,11 @@ use crate::task::Command;
 
 /// How many conversations are handled at the same time.
 const CONCURRENCY_MAX: usize = 16;
-/// The next page of unread conversations is fetched when fewer than this many are being worked on.
+/// The next page of unread conversations is fetched when fewer than this many conversations are
+/// being handled or waiting to be handled.
 const SCAN_BELOW: usize = 200;
-/// The most conversations whose offset is remembered. Any other costs a request.
+/// The most conversations whose offset is kept in memory. For any other conversation, finding the
+/// offset costs a request.
 const OFFSETS_MAX: usize = 10_000;
 
 /// Why a handler of [`Messenger::consume`] has failed.
@@ -91,7 +95,7 @@ struct Consumer<'a, 'h> {
     shared: &'a Shared,
     handler: &'a Handler<'h>,
     permits: Semaphore,
-    /// Up to which seq each conversation has been handled.
+    /// For each conversation, the seq up to which its messages have been handled.
     offsets: Mutex<BTreeMap<ConversationId, u64>>,
 }
 
@@ -100,7 +104,8 @@ impl Consumer<'_, '_> {
         let mut events = self.shared.events.subscribe();
         let mut connection = self.shared.watch_connection();
         connection.mark_changed();
-        // The conversations in `running`, and those among them that have had another message since.
+        // `busy` holds the conversations that have a task in `running`. `repeat` holds the busy
+        // conversations that received another message while they were being handled.
         let (mut busy, mut repeat) = (BTreeSet::new(), BTreeSet::new());
         let mut running = FuturesUnordered::new();
         let mut scan: Option<BoxFuture<'_, _>> = None;
@@ -112,7 +117,9 @@ impl Consumer<'_, '_> {
                     ConnectionState::SignedOut { .. } | ConnectionState::Failed { .. } => {
                         return Err(self.shared.why_not_running());
                     }
-                    // A node delivers neither a channel's earlier posts nor what preceded this device.
+                    // Scan the conversation list for unread messages. Waiting for deliveries is not
+                    // enough, because a node delivers neither a channel's earlier posts nor the
+                    // messages from before this device existed.
                     ConnectionState::Online { is_caught_up: true, .. } => scan = Some(Box::pin(self.scan(None))),
                     _ => {}
                 },
@@ -160,7 +167,8 @@ impl Consumer<'_, '_> {
                 Ok(page) => {
                     let found =
                         page.conversations.iter().filter_map(|it| address_of(self.shared, it));
-                    // Those that cannot be read now are tried until they can.
+                    // Include the conversations that are unavailable now. They are retried until
+                    // they can be read.
                     let unavailable = page.unavailable.iter().filter_map(|it| {
                         Address::of_names(
                             &self.shared.user,
@@ -196,7 +204,8 @@ impl Consumer<'_, '_> {
 
     /// Handles the next page of a conversation. Returns whether there may be another.
     async fn handle_page(&self, address: &Address) -> Result<bool> {
-        // A suspension abandons only this read. A handler that has begun goes on.
+        // If the client is suspended, only this read is abandoned. A handler that has already
+        // started keeps running.
         let Some((stored, seqs)) = self
             .shared
             .with_client(|client| async move { self.next_page(&client, address).await })
@@ -211,7 +220,8 @@ impl Consumer<'_, '_> {
         answered.extend(stored.pending.iter().filter_map(|message| message.reply_to));
         for seq in stored.frames.iter().map(|message| message.seq).filter(|it| seqs.contains(it)) {
             match self.read_again(address, seq).await? {
-                // Its delivery will decrypt it, and cause another visit.
+                // The message is not decrypted yet, so stop here. It is decrypted when the node
+                // delivers it, and that delivery makes the consumer visit this conversation again.
                 Some(Message { encryption: MessageEncryption::Waiting, .. }) => return Ok(false),
                 Some(message) if !answered.contains(&seq) => self.handle(address, message).await?,
                 _ => {}
@@ -232,8 +242,9 @@ impl Consumer<'_, '_> {
         Ok(stored.frames.first().and_then(|it| stored.present(self.shared, address, it, &[])))
     }
 
-    /// Returns the range of seqs to handle next, if there is one, with its stored messages and the
-    /// newest ones, among which are the answers.
+    /// Returns the range of seqs to handle next, if there is one, with its stored messages. Also
+    /// returns the conversation's newest messages, in which the caller looks for the bot's earlier
+    /// answers.
     async fn next_page(
         &self,
         client: &Client,
@@ -267,14 +278,15 @@ impl Consumer<'_, '_> {
         Ok(Some((stored, offset + 1..end)))
     }
 
-    /// Calls the handler, if the message is one for it.
+    /// Calls the handler, unless the message is of a kind that the consumer skips.
     async fn handle(&self, address: &Address, message: Message) -> Result<()> {
         if !message.is_countable() || message.is_system {
             return Ok(());
         }
         let is_trusted = match message.encryption {
             MessageEncryption::Decrypted => true,
-            // It may claim to be older than the encryption, but nothing proves that.
+            // Skip plaintext in an encrypted conversation. It may claim to predate the encryption,
+            // but nothing proves that.
             MessageEncryption::Plaintext => {
                 let check =
                     |client| async move { is_encrypted(self.shared, &client, address).await };
@@ -297,7 +309,8 @@ impl Consumer<'_, '_> {
         }
     }
 
-    /// Marks the messages up to `seq` as read. If the client is suspended, it waits until it runs again.
+    /// Marks the messages up to `seq` as read. If the client is suspended, this waits until the
+    /// client resumes.
     async fn advance(&self, conversation: ConversationId, seq: u64) {
         self.remember(conversation, seq);
         let mark = |client: Client| async move {

@@ -1,8 +1,8 @@
-//! A row of the conversation list, and how it is put together.
+//! Defines a row of the conversation list, and builds it.
 //!
-//! A row starts from the cluster's entry, which may be old. The user's queued marks are laid over
-//! that, and then what the store has: newer messages, the plaintext of encrypted ones, and how far
-//! the user has read on this device.
+//! A row starts from the cluster's entry, which may be old. The user's queued marks, such as
+//! pinning or archiving, are applied to it. Then the contents of the store are added: newer
+//! messages, the plaintext of encrypted ones, and how far the user has read on this device.
 
 use api_types::conversations as api;
 use chat::{ConversationId, Seq};
@@ -20,10 +20,12 @@ use crate::Client;
 use crate::store::{ConversationProgress, Store, StoreError};
 use crate::timeline::{self, UnfoldedPage};
 
-/// The most stored messages that are read to correct a row's counts.
+/// The maximum number of stored messages that are read to correct the unread and mention counts of
+/// a row.
 const COUNTED_MESSAGES_MAX: u64 = 200;
 
-/// A conversation, as a list shows it. What the user has changed on this device shows at once.
+/// A conversation, as the conversation list shows it. Changes that the user has made on this device
+/// are included at once, even before they reach the cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Conversation {
     /// Its id, as push notifications name it.
@@ -47,7 +49,8 @@ pub struct Conversation {
     pub tags: Vec<String>,
     /// Whether the application's backend owns the group.
     pub is_managed: bool,
-    /// What the user may do here, such as `send` or `pin`. Not set until the cluster has said so.
+    /// What the user may do in this conversation, such as `send` or `pin`. Not set until the
+    /// cluster has reported it.
     pub capabilities: Option<Vec<String>>,
     /// The newest message that can be shown.
     pub last_message: Option<Message>,
@@ -57,9 +60,10 @@ pub struct Conversation {
     pub active_at_ms: u64,
     /// The user has read the messages up to this seq.
     pub read_up_to: u64,
-    /// How many messages of others follow that.
+    /// How many messages from other users follow `read_up_to`.
     pub unread: u64,
-    /// Whether there may be more than `unread`. The cluster stops counting at 1,000.
+    /// Whether the real number of unread messages may be higher than `unread`. The cluster stops
+    /// counting at 1,000.
     pub is_unread_capped: bool,
     /// How many of the unread messages mention the user.
     pub unread_mentions: u64,
@@ -81,7 +85,8 @@ pub struct Conversation {
     pub pending_count: u64,
     /// What the user was writing here on this device.
     pub draft: Option<Draft>,
-    /// Whether the cluster cannot read it at the moment, so that the other fields may be old.
+    /// Whether the cluster cannot read this conversation at the moment. If so, the other fields may
+    /// be out of date.
     pub is_unavailable: bool,
 }
 
@@ -101,8 +106,8 @@ pub enum ConversationKind {
 pub enum NotificationLevel {
     /// Every message.
     All,
-    /// Those that mention the user. A node cannot see that in an encrypted message, so it sends no
-    /// push notification there.
+    /// Only messages that mention the user. A node cannot see the mentions in an encrypted message,
+    /// so it sends no push notification for one.
     Mentions,
     /// No message.
     Muted,
@@ -119,14 +124,15 @@ pub struct Draft {
     pub files: Vec<NewFile>,
 }
 
-/// What the badge of an application shows. Each conversation counts as its notification level says.
+/// The unread counts for an application's badge. Each conversation's notification level determines
+/// which of its messages count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnreadTotal {
     /// The number of unread messages.
     pub messages: u64,
-    /// The number of conversations that have some, or are marked as unread.
+    /// The number of conversations that have unread messages, or are marked as unread.
     pub conversations: u64,
-    /// Whether there may be more.
+    /// Whether the real totals may be higher than these.
     pub is_capped: bool,
 }
 
@@ -215,7 +221,8 @@ impl Conversation {
             is_pinned: fields.pinned,
             is_archived: fields.archived,
             notifications: match fields.notifications {
-                // A cluster of 0.2 has only this flag.
+                // A cluster of version 0.2 has no notification levels, and reports only the `muted`
+                // flag.
                 _ if fields.muted => NotificationLevel::Muted,
                 api::NotificationLevel::All => NotificationLevel::All,
                 api::NotificationLevel::Mentions => NotificationLevel::Mentions,
@@ -241,7 +248,7 @@ impl Conversation {
     }
 }
 
-/// A row, with what views need to know besides.
+/// A row of the list, with the additional state that views need.
 #[derive(Debug, Clone)]
 pub(super) struct Row {
     pub(super) conversation: Conversation,
@@ -273,7 +280,7 @@ impl Row {
         row
     }
 
-    /// Makes the row what it will be when the queue has done this job.
+    /// Applies a queued job to the row, so that the row already shows the job's result.
     fn anticipate(&mut self, work: &Work) {
         let row = &mut self.conversation;
         match work {
@@ -303,7 +310,7 @@ impl Row {
         }
     }
 
-    /// Corrects the row by the newest stored messages, which are in ascending order.
+    /// Updates the row from the newest stored messages, which are in ascending order.
     fn add_stored(
         &mut self,
         shared: &Shared,
@@ -325,13 +332,15 @@ impl Row {
             let was_counted = u64::from(message.seq <= entry_last);
             unread = (unread + is_unread).saturating_sub(was_counted);
             if message.mentions_user(&shared.user) {
-                // The cluster cannot count the mentions in encrypted messages.
+                // The cluster cannot see the mentions in encrypted messages, so its count includes
+                // this mention only if the message is plaintext.
                 let is_plaintext = message.encryption == MessageEncryption::Plaintext;
                 mentions =
                     (mentions + is_unread).saturating_sub(was_counted * u64::from(is_plaintext));
             }
         }
-        // The store may lack some of the messages that the user has read.
+        // Cap the count at the number of messages after the read position. It can be too high,
+        // because the store may lack some of the messages that the user has read.
         row.unread = unread.min(row.last_seq.saturating_sub(row.read_up_to));
         row.unread_mentions = mentions.min(row.unread);
         row.is_unread_capped &= row.unread > 0;
@@ -339,7 +348,8 @@ impl Row {
         if stored_last >= entry_last || row.last_message.is_none() {
             row.last_message = shown.pop().or(row.last_message.take());
         }
-        // A preview has no place to say that it was not encrypted.
+        // In an encrypted conversation, omit a plaintext last message, because a preview cannot
+        // show that the message was not encrypted.
         let is_encrypted = row.is_encrypted;
         row.last_message =
             row.last_message.take().map(|it| it.with_progress(progress, None)).filter(|it| {
@@ -360,7 +370,8 @@ pub(super) fn draft_key(id: ConversationId) -> String {
     format!("draft/{id}")
 }
 
-/// Builds the rows of these conversations, with one visit to the store and one to the keys.
+/// Builds the rows of these conversations. The store and the keyring are each queried only once for
+/// all of them.
 pub(super) async fn read_rows(
     shared: &Shared,
     client: &Client,
@@ -408,7 +419,8 @@ pub(super) async fn read_row(shared: &Shared, client: &Client, address: &Address
     Ok(read_rows(shared, client, std::slice::from_ref(address)).await?.remove(0))
 }
 
-/// `wanted` has each conversation with the read position of its entry.
+/// Reads what the store has for each conversation in `wanted`. Each item of `wanted` pairs a
+/// conversation with the read position in its list entry.
 fn read_stored(
     store: &mut dyn Store,
     wanted: &[(ConversationId, u64)],
@@ -422,7 +434,7 @@ fn read_stored(
             outbox.iter().filter(|send| send.conversation == id && send.relation().is_none());
         parts.push(StoredPart {
             progress: store.progress(id)?,
-            // One more, in case the last is a change of keys.
+            // Read one extra message, in case the last one is an MLS handshake.
             newest: timeline::page(store, id, None::<Seq>, count as usize + 1)?,
             pending: pending.count() as u64,
             draft: values::read(store, &draft_key(id))?,

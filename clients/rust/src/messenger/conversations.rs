@@ -56,13 +56,16 @@ pub struct Conversations(pub(super) Messenger);
 pub struct FoundConversations {
     /// The matches, most recently active first.
     pub conversations: Vec<Conversation>,
-    /// If this is set, pass it as `after` to search on. A request covers about 8,000 conversations.
+    /// If this is set, pass it as `after` to continue the search. A request covers about 8,000
+    /// conversations.
     pub next: Option<String>,
 }
 
 impl Conversations {
-    /// Returns the conversations that match `filter`, most recently active first. It starts with
-    /// `page_size` of them, from 1 to 100, and its cost does not depend on the size of the account.
+    /// Returns a list of the conversations that match `filter`, most recently active first.
+    ///
+    /// The list starts with `page_size` conversations, from 1 to 100. Its cost does not depend on
+    /// how many conversations the account has.
     ///
     /// Pinning does not change the order. To show pinned conversations on top, use two lists, with
     /// `pinned` set to true and to false.
@@ -86,8 +89,8 @@ impl Conversations {
         Ok(ConversationList(ViewHandle::spawn(shared, view)))
     }
 
-    /// Returns the unread total, and then each change. Offline it is the cluster's last total, with
-    /// what has arrived and what the user has read since.
+    /// Returns the unread total, and then each change to it. While offline, it is the cluster's
+    /// last total, adjusted for the messages that have arrived and that the user has read since.
     pub fn watch_unread_total(&self) -> Watcher<UnreadTotal> {
         let shared = &self.0.shared;
         let _registered = {
@@ -128,8 +131,10 @@ impl Conversations {
         Ok(Some(read_row(shared, &shared.client()?, &address).await?.conversation))
     }
 
-    /// Asks the cluster for the conversations in whose name each word of `query` starts a word,
-    /// whatever its case and accents: "ro bi" finds "Road bike".
+    /// Asks the cluster for the conversations whose name matches `query`.
+    ///
+    /// Each word of `query` must be the start of a word in the name, ignoring case and accents: "ro
+    /// bi" finds "Road bike".
     pub async fn find(&self, query: &str, after: Option<String>) -> Result<FoundConversations> {
         if query.trim().is_empty() {
             return Err(SynodError::invalid("query", "must not be empty"));
@@ -240,8 +245,10 @@ impl Conversations {
         self.mark(peer, Mark::Notifications(level)).await
     }
 
-    /// Deletes a conversation's messages for this user alone, for good, on all of their devices. Lists
-    /// leave it out until its next message. Messages that this device does not know of yet are kept.
+    /// Permanently deletes a conversation's messages for this user only, on all of their devices.
+    ///
+    /// Lists omit the conversation until its next message. Messages that this device does not know
+    /// of yet are kept.
     pub async fn delete_history(&self, peer: &Peer) -> Result<()> {
         let shared = &self.0.shared;
         let (address, client) = (shared.address(peer)?, shared.client()?);
@@ -257,8 +264,10 @@ impl Conversations {
         Ok(())
     }
 
-    /// Makes messages disappear after `seconds`, or keeps them if that is not set. In a group it needs
-    /// an owner, and also erases existing messages. In a direct conversation it applies to later ones.
+    /// Makes messages disappear after `seconds`, or keeps them if that is not set.
+    ///
+    /// In a group, only an owner may do this, and it also erases existing messages. In a direct
+    /// conversation, it applies to later messages.
     pub async fn set_retention(&self, peer: &Peer, seconds: Option<u64>) -> Result<()> {
         let id = self.0.shared.address(peer)?.id;
         let path = format!("/v1/conversations/{id}/retention");
@@ -304,7 +313,7 @@ pub(super) fn address_of(shared: &Shared, entry: &api::Conversation) -> Option<A
 #[derive(Debug)]
 pub struct ConversationList(ViewHandle<ListView>);
 
-/// What there is to show of a list besides its rows.
+/// The state of a list that an application shows besides the rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListStatus {
     /// Whether there may be conversations after the last row.
@@ -333,18 +342,22 @@ struct ListView {
     page_size: u32,
     /// How many rows to show.
     wanted: usize,
-    /// The rows of the last reading that have not changed since.
+    /// The rows from the previous read that have not changed since.
     rows: BTreeMap<ConversationId, Option<Row>>,
     _registered: [list::ViewCount; 2],
 }
 
 impl ListView {
-    /// Returns the conversations that may belong to the list, most recently active first. Those below
-    /// the last page are left out, because others between them may be missing.
+    /// Returns the conversations that may belong to the list, most recently active first.
+    ///
+    /// Known conversations that are older than the last fetched page are left out. The
+    /// conversations between that page and them have not been fetched, so the list could have gaps.
     fn candidates(&self, list: &ListState, queue: &Queue) -> Vec<Address> {
         let cursor = list.cursor(&self.filter);
         let oldest_ms = cursor.filter(|it| it.next_after.is_some()).map_or(0, |it| it.oldest_ms);
-        // Their rows have other marks than their entries, so only `shows` can tell.
+        // A queued mark, such as pinning or archiving, makes a conversation's row differ from the
+        // cluster's entry. For such a conversation, only `shows` can tell whether it matches the
+        // filter.
         let marks = queue.all().filter(|(_, work)| matches!(work, Work::Mark(_)));
         let marked = BTreeSet::from_iter(marks.map(|(address, _)| address.id));
         let ConversationFilter { pinned, archived, unread, tag } = &self.filter;
@@ -366,7 +379,8 @@ impl ListView {
                 found.push((at_ms, &entry.address));
             }
         }
-        // Without an entry, a conversation has no tags, and only the marks that are queued.
+        // A conversation for which the cluster's entry has not been fetched has no tags. It is only
+        // pinned or archived if such a mark is queued on this device.
         let needs_mark = *pinned == Some(true) || *archived == Some(true);
         let recent = list.recent.values().map(|recent| (recent.at_ms, &recent.address));
         let unavailable = list.unavailable.values().filter(|it| !list.recent.contains_key(&it.id));
@@ -450,8 +464,10 @@ impl View for TotalView {
         scope != Scope::Presence
     }
 
-    /// Takes the cluster's total, and replaces the share of each conversation of which this device
-    /// knows more than its entry says.
+    /// Computes the unread total, starting from the cluster's total.
+    ///
+    /// If this device has newer information about a conversation than its list entry, the entry's
+    /// share of the total is replaced with the locally computed one.
     async fn read(&mut self, shared: &Arc<Shared>) -> Result<Reading<Self>> {
         let client = shared.client()?;
         let (mut total, addresses, counted) = {
@@ -473,7 +489,9 @@ impl View for TotalView {
                     .filter(|(_, it)| has_hidden_mentions(&it.fields))
                     .map(|(id, _)| id),
             );
-            // Without an entry, it is unknown what the cluster has counted, and at which level.
+            // Skip conversations without a list entry. Without the entry, the client does not know
+            // how many of their messages the cluster's total includes, or what their notification
+            // level is.
             let entries = Vec::from_iter(ids.iter().filter_map(|id| list.entries.get(id)));
             let counted =
                 entries.iter().map(|it| Conversation::of_entry(&shared.user, it).share_of_total());

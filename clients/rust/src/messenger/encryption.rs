@@ -8,9 +8,10 @@ use super::shared::{Scope, Shared};
 use super::{Messenger, Peer, Result, SynodError};
 use crate::{ApprovalCode, Client, IdentityError, IdentityStatus, NewDevice, Verification};
 
-/// How often the keys are asked whether they know yet if a conversation is encrypted.
+/// How often to poll the keyring while waiting for it to learn whether a conversation is encrypted.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long that may take while a node is connected.
+/// How long the keyring may take to learn whether a conversation is encrypted, while a node is
+/// connected.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// End-to-end encryption. Once a member has turned it on in a conversation, every client encrypts and
@@ -33,13 +34,14 @@ pub struct Encryption(pub(super) Messenger);
 /// A device of some user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UserDevice {
-    /// The user that the device claims to belong to. Only verifying that user proves it.
+    /// The user that the device claims to belong to. The claim is only proven by verifying that
+    /// user.
     pub user_id: String,
     /// The device's id.
     pub device_id: String,
 }
 
-/// Whether this device may act for the user's identity, which safety numbers are made of.
+/// Whether this device may act for the user's identity, from which safety numbers are computed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeviceApproval {
     /// It can show safety numbers, verify contacts and approve other devices.
@@ -59,20 +61,23 @@ pub enum DeviceApproval {
 /// What this device knows about the encryption of a conversation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncryptionDetails {
-    /// Whether messages are encrypted, or wait until they can be.
+    /// Whether messages are encrypted, or are held back until they can be encrypted.
     pub is_encrypted: bool,
     /// Whether this device has the keys.
     pub has_keys: bool,
     /// The other members who have a device in the conversation.
     pub members: Vec<MemberVerification>,
-    /// The ids of the users because of whom messages wait: a verified contact, or this user, has a
-    /// device here that they have not approved, or a new identity.
+    /// The ids of the users who cause sending to be paused.
+    ///
+    /// Each is a verified contact or this user, and has either an unapproved device in the
+    /// conversation or a new identity.
     pub paused_by: Vec<String>,
-    /// The unapproved devices that have been here. Show them until the user dismisses them.
+    /// The unapproved devices that are or have been in this conversation. Show them until the user
+    /// dismisses them.
     pub warnings: Vec<UserDevice>,
 }
 
-/// What the verification of a member says about them.
+/// The verification state of one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberVerification {
     /// The member's id.
@@ -86,13 +91,15 @@ pub struct MemberVerification {
 /// Whether a contact is verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VerificationState {
-    /// No. Their new devices are announced, but pause nothing.
+    /// The contact is not verified. Their new devices are announced, but do not pause sending.
     Unverified,
-    /// Yes, and they have approved all of their devices here.
+    /// The contact is verified, and has approved all of their devices in this conversation.
     Verified,
-    /// Yes, but they have or had a device here that they have not approved.
+    /// The contact is verified, but has or had a device in this conversation that they have not
+    /// approved.
     UnapprovedDevice,
-    /// They have another identity now. Sending is paused until they are verified again, or unverified.
+    /// The contact's identity has changed since it was verified. Sending is paused until the user
+    /// verifies the contact again, or removes the verification.
     Changed,
 }
 
@@ -103,20 +110,21 @@ impl From<NewDevice> for UserDevice {
 }
 
 impl Encryption {
-    /// Turns encryption on for good, and returns when this device has the keys. In a group it needs an
-    /// owner or admin. Messages that are queued after the call wait for the keys.
+    /// Turns encryption on permanently, and returns when this device has the keys. In a group, only
+    /// an owner or admin may do this. Messages that are queued after the call wait for the keys.
     ///
     /// # Errors
-    /// [`SynodError::Pending`] if that takes more than 30 s; the request then stays. Any refusal ends
-    /// it, and fails the messages that waited: `no_reader` if no other member has a device that could
-    /// decrypt, `not_allowed`, `too_many_members`, `unsupported_in_channel` or `encryption_refused`.
+    /// [`SynodError::Pending`] if getting the keys takes more than 30 s. The request then stays in
+    /// effect. Any refusal ends the request, and fails the messages that waited. The codes are
+    /// `no_reader` (no other member has a device that could decrypt), `not_allowed`,
+    /// `too_many_members`, `unsupported_in_channel` and `encryption_refused`.
     pub async fn enable(&self, peer: &Peer) -> Result<()> {
         let (shared, address) = (&self.0.shared, self.0.shared.address(peer)?);
         let id = address.id;
         let enable = |client: Client| async move {
             let was_requested = client.is_known_encrypted(id).await;
-            // The request comes first, since a node could delay the check until the next message has
-            // left as plaintext.
+            // Request encryption before checking whether it can succeed. Otherwise a node could
+            // delay the check until the next message has been sent as plaintext.
             let mut encrypt = Box::pin(client.encrypt(address.to.clone()));
             let check = async {
                 if was_requested { Ok(()) } else { client.check_can_encrypt(&address.to).await }
@@ -131,7 +139,8 @@ impl Encryption {
             };
             let result = result.map_err(SynodError::from);
             if !was_requested && result.as_ref().is_err_and(SynodError::is_permanent) {
-                // Another member may have succeeded meanwhile.
+                // Withdraw the request. If another member has turned encryption on in the meantime,
+                // report success instead.
                 if client.cancel_encryption(&address.to).await
                     == Err(crate::EncryptError::AlreadyEncrypted)
                 {
@@ -155,8 +164,8 @@ impl Encryption {
         Ok(self.0.shared.client()?.cancel_encryption(&address.to).await?)
     }
 
-    /// Returns the state of a conversation's encryption, from this device's keys. Ask again when its
-    /// timeline changes, and after `Event::VerificationChanged`.
+    /// Returns the state of a conversation's encryption, according to this device's keys. Call it
+    /// again when the conversation's timeline changes, and after `Event::VerificationChanged`.
     pub async fn details(&self, peer: &Peer) -> Result<EncryptionDetails> {
         let (address, client) = (self.0.shared.address(peer)?, self.0.shared.client()?);
         // This also starts looking up the devices that are not known to be approved.
@@ -182,8 +191,8 @@ impl Encryption {
         client.with_keys(read).await?.ok_or_else(|| IdentityError::NoKeys.into())
     }
 
-    /// Returns the 60 digits that this user and a contact compare. If they are equal on both sides,
-    /// each has the other's real identity.
+    /// Returns the 60 digits that this user and a contact compare. If both see the same digits,
+    /// each of them has the other's real identity.
     ///
     /// # Errors
     /// The code `device_not_approved`, or `no_identity` if the contact has no approved device.
@@ -192,8 +201,10 @@ impl Encryption {
         self.0.shared.with_client(|client| async move { client.safety_number(&user).await }).await
     }
 
-    /// Remembers that the user has compared `safety_number` with a contact. From then on, sending
-    /// pauses while either of them has a device in a conversation that they have not approved.
+    /// Records that the user has compared `safety_number` with a contact.
+    ///
+    /// From then on, sending in a conversation pauses while the user or the contact has an
+    /// unapproved device in it.
     ///
     /// # Errors
     /// The code `safety_number_changed` if the number is not the current one.
@@ -205,7 +216,8 @@ impl Encryption {
             .await
     }
 
-    /// Removes a contact's verification, which resumes the conversations that it has paused.
+    /// Removes a contact's verification. Sending resumes in the conversations that were paused
+    /// because of that verification.
     pub async fn unverify(&self, user_id: &str) -> Result<()> {
         Ok(self.0.shared.client()?.unverify(&parse_user("user_id", user_id)?).await?)
     }
@@ -251,18 +263,19 @@ impl Encryption {
         self.0.shared.with_client(|client| async move { client.approve_device(&code).await }).await
     }
 
-    /// Gives the user a new identity, if no approved device and no recovery key is left. Their
-    /// contacts are warned, and must verify them again.
+    /// Gives the user a new identity. Use it if the user has no approved device and no recovery key
+    /// left. Their contacts are warned, and must verify them again.
     ///
     /// # Errors
-    /// The code `reset_blocked`: sign out the devices that the user does not know.
+    /// The code `reset_blocked`. In that case, sign out the devices that the user does not
+    /// recognise.
     pub async fn reset_identity(&self) -> Result<()> {
         self.0.shared.with_client(|client| async move { client.reset_identity().await }).await
     }
 }
 
-/// Returns whether a conversation is encrypted. If the keys do not know, it waits until they have
-/// asked the cluster.
+/// Returns whether a conversation is encrypted. If the keyring does not know yet, waits until it
+/// has got the answer from the cluster.
 pub(super) async fn is_encrypted(
     shared: &Shared,
     client: &Client,

@@ -41,7 +41,8 @@ pub enum SynodError {
         /// What went wrong.
         detail: String,
     },
-    /// The call has stopped waiting, but its work is stored and goes on. Do not repeat it.
+    /// The call has stopped waiting for the result, but its work is stored and continues in the
+    /// background. Do not repeat the call.
     #[error("not done yet: the client keeps trying, also after a restart")]
     Pending,
     /// This device has no session. Sign in again; the directory keeps its messages and keys.
@@ -99,7 +100,8 @@ impl SynodError {
     /// Whether the same work would fail again, however long the client waits.
     pub(super) fn is_permanent(&self) -> bool {
         match self {
-            // The client gets a new token or, if the session is over, a new session.
+            // These two refusals are not permanent, because the client will get a new token or, if
+            // the session is over, a new session.
             SynodError::Refused { code, .. } => {
                 !["unauthenticated", "session_ended"].contains(&code.as_str())
             }
@@ -118,7 +120,8 @@ impl From<Problem> for SynodError {
 impl From<RestError> for SynodError {
     fn from(error: RestError) -> SynodError {
         match error {
-            // A proxy may have passed the request on before it failed.
+            // A server error does not prove that the request had no effect. It may come from a
+            // proxy that had already forwarded the request.
             RestError::Refused { status: 500.., .. } => SynodError::unknown(error),
             RestError::Refused { problem, .. } if problem.retryable => {
                 SynodError::unavailable(problem.detail)

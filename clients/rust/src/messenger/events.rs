@@ -1,5 +1,8 @@
 //! Reads the client's inbox, and turns its items into changes for the views and events for the
-//! application. It waits for neither, so nothing that an application does can hold up the connection.
+//! application.
+//!
+//! The task that reads the inbox never waits for a view or for the application, so nothing that an
+//! application does can hold up the connection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +19,12 @@ use super::shared::{Scope, Shared};
 use super::{ConnectionState, Message, Messenger, Peer, Presence, TransportInUse};
 use crate::{ClientEvent, Inbox};
 
-/// How long a typing indicator and a partial message are shown without an update. Both are in
-/// `docs/reference/protocol.md`.
+/// How long a typing indicator and a partial message are shown without an update. Both durations
+/// are specified in `docs/reference/protocol.md`.
 const TYPING_TTL: Duration = Duration::from_secs(6);
 const PARTIAL_TTL: Duration = Duration::from_secs(30);
-/// The most typing indicators, and the most partial messages, that are kept. One sender can start any
-/// number of partial messages.
+/// The maximum number of typing indicators that are kept, and also of partial messages. A limit is
+/// needed because one sender can start any number of partial messages.
 const LIVE_ITEMS_MAX: usize = 256;
 
 /// Something that has just happened. Use events for sounds and logs; for a screen, use a
@@ -52,8 +55,10 @@ pub enum Event {
         /// The id of its conversation.
         conversation_id: String,
     },
-    /// The cluster has refused a queued edit, deletion, reaction, pin or mark, so it no longer shows.
-    /// A refused message stays in its timeline instead.
+    /// The cluster has refused a queued edit, deletion, reaction, pin or mark, so that change is no
+    /// longer shown.
+    ///
+    /// A refused message does not cause this event. It stays in its timeline instead.
     ChangeRefused {
         /// The conversation.
         peer: Peer,
@@ -71,7 +76,7 @@ pub enum Event {
     Lagged,
 }
 
-/// The events from the moment of [`Messenger::events`] on.
+/// A stream of the events that occur after the call to [`Messenger::events`].
 #[derive(Debug)]
 pub struct Events {
     events: broadcast::Receiver<Event>,
@@ -96,18 +101,20 @@ impl Messenger {
     }
 }
 
-/// What is going on right now, and is not stored.
+/// Transient state that is not stored, such as typing indicators and partial messages.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     /// When the indicator of each conversation and user expires.
     typists: BTreeMap<(ConversationId, String), Instant>,
-    /// The partial messages in the order of their first parts, each with the time when it expires.
+    /// The partial messages, in the order in which they first appeared, each with the time when it
+    /// expires.
     partials: Vec<(frames::Partial, Instant)>,
     /// The conversation in which this user was last announced as typing, and when.
     pub(super) own_typing: Option<(ConversationId, Instant)>,
-    /// The answers that this device is streaming, by message id. A reader can cancel the token.
+    /// The answers that this device is streaming, by message id. An answer's token is cancelled
+    /// when one of its readers asks to stop.
     pub(super) own_streams: BTreeMap<String, CancellationToken>,
-    /// What carries the connection that was opened last.
+    /// The transport of the connection that was opened last.
     pub(super) transport: TransportInUse,
     pub(super) session_ended_at: Option<Instant>,
     /// The user is signing out or deleting the account, so the end of the session is expected.
@@ -119,7 +126,7 @@ pub(super) struct Activity {
 pub(super) struct LiveItems {
     pub(super) typists: Vec<String>,
     pub(super) partials: Vec<frames::Partial>,
-    /// When the first of them expires.
+    /// When the first of these indicators and partial messages expires.
     pub(super) expires_at: Option<Instant>,
 }
 
@@ -156,7 +163,8 @@ impl Activity {
         }
     }
 
-    /// An empty text withdraws the sender's partial message, or asks this device to end its own.
+    /// Records a partial message. An empty text withdraws it. If this device is itself streaming
+    /// that message, an empty text is a request to stop.
     fn set_partial(&mut self, partial: frames::Partial) {
         let is_same = |(old, _): &(frames::Partial, Instant)| {
             (&old.conversation, &old.user, &old.message_id)
@@ -178,7 +186,8 @@ impl Activity {
         }
     }
 
-    /// A stored message replaces its partial message, and its sender has stopped typing.
+    /// Handles a complete message: removes the partial message that it replaces, and its sender's
+    /// typing indicator.
     fn on_message(&mut self, id: ConversationId, message: &frames::Message) {
         self.typists.remove(&(id, message.sender.clone()));
         self.partials
@@ -186,7 +195,7 @@ impl Activity {
     }
 }
 
-/// Passes the store's announcements on to the views and to the list.
+/// Forwards the notifications of store commits to the views and to the conversation list.
 pub(super) async fn forward_commits(
     shared: Arc<Shared>,
     mut commits: broadcast::Receiver<Option<ConversationId>>,
@@ -201,7 +210,8 @@ pub(super) async fn forward_commits(
     }
 }
 
-/// Reads the inbox to its end. If the client has stopped by itself, returns the state that says why.
+/// Reads the inbox until it closes. If the client has stopped without being asked to, returns the
+/// connection state that gives the reason.
 pub(super) async fn receive(shared: &Shared, mut inbox: Inbox) -> Option<ConnectionState> {
     let mut failure = None;
     while let Some(event) = inbox.next().await {
@@ -280,7 +290,8 @@ fn on_other_event(shared: &Shared, event: ClientEvent) {
             shared.notify(Scope::Outdated(conversation));
         }
         ClientEvent::KeyBackupStopped => shared.emit(Event::KeyBackupStopped),
-        // The views read the others from the store.
+        // The remaining events need no handling here, because the views read their effects from the
+        // store.
         _ => {}
     }
 }

@@ -18,7 +18,8 @@ use super::{Messenger, Result, SynodError};
 use crate::RestError;
 use crate::rest::RestRequest;
 
-/// The size of each encrypted segment but the last, with its tag. A request moves this much.
+/// The size of each encrypted segment except the last, including its tag. Each request transfers
+/// this much.
 pub(super) const SEGMENT_BYTES: u64 = 1 << 20;
 pub(super) const TAG_BYTES: u64 = 16;
 
@@ -31,7 +32,7 @@ pub struct NewFile {
     pub name: Option<String>,
     /// Its media type, such as `image/jpeg`. Without one, other clients offer it only as a download.
     pub media_type: Option<String>,
-    /// Its shape or duration, so that the recipients can lay it out before it has loaded.
+    /// Its dimensions or duration, so that the recipients can lay it out before it has loaded.
     pub media: Option<MediaInfo>,
 }
 
@@ -42,7 +43,8 @@ impl NewFile {
     }
 }
 
-/// The shape of a picture or a recording. Its sender supplies this, so it may be false.
+/// The dimensions or duration of a picture or a recording. The sender supplies these values, so
+/// they may be wrong.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MediaInfo {
     /// In pixels.
@@ -66,7 +68,7 @@ pub struct Attachment {
     pub media_type: String,
     /// Its size in bytes, if the message says so.
     pub size: Option<u64>,
-    /// Its shape or duration.
+    /// Its dimensions or duration.
     pub media: MediaInfo,
     /// Whether `uri` is a link to another server, which `Files::download` does not follow.
     pub is_link: bool,
@@ -146,8 +148,11 @@ impl FileKey {
     }
 }
 
-/// Each key encrypts one file that never changes, so the position alone makes a nonce unique. The
-/// last byte keeps a node from cutting the file short.
+/// Returns the nonce of a segment.
+///
+/// Each key encrypts one file that never changes, so the segment's index alone makes the nonce
+/// unique. The nonce's last byte marks the final segment, which keeps a node from truncating the
+/// file.
 fn nonce(index: u64, is_last: bool) -> Result<Nonce> {
     let mut nonce = [0; 12];
     nonce[7..11].copy_from_slice(&u32::try_from(index).map_err(|_| damaged())?.to_be_bytes());
@@ -176,12 +181,14 @@ fn damaged() -> SynodError {
 pub struct Files(pub(super) Messenger);
 
 impl Files {
-    /// Downloads an attachment to `path`, and decrypts it if it is encrypted. It holds 1 MiB in memory
-    /// at a time, and continues on another node if one fails. After each part, it calls `on_progress`
-    /// with the bytes done and their total.
+    /// Downloads an attachment to `path`, and decrypts it if it is encrypted.
     ///
-    /// The file appears at `path` only when it is complete, and replaces any that was there. A call
-    /// that fails or is cancelled leaves nothing behind.
+    /// The download holds 1 MiB in memory at a time, and continues on another node if one fails.
+    /// After each part, it calls `on_progress` with the number of bytes downloaded and the total
+    /// size.
+    ///
+    /// The file appears at `path` only when it is complete, and replaces any file that was there. A
+    /// call that fails or is cancelled leaves nothing behind.
     ///
     /// # Errors
     /// The code `damaged_file` if the file cannot be decrypted, or is larger than its message says.
@@ -235,14 +242,15 @@ pub(super) async fn download(
     Ok(file)
 }
 
-/// Returns one segment of an asset, and the size of the whole.
+/// Downloads one segment of an asset, and returns it with the size of the whole asset.
 async fn fetch_segment(shared: &Shared, asset: AssetId, index: u64) -> Result<(Vec<u8>, u64)> {
     let mut request = RestRequest::new(Method::GET, format!("/v1.0/asset/{asset}"), None);
     let start = index * SEGMENT_BYTES;
     request.headers.push(("range", format!("bytes={start}-{}", start + SEGMENT_BYTES - 1)));
     let fetch = |client| async move {
         match exchange(&client, &request).await {
-            // An empty file has no range.
+            // Status 416 (range not satisfiable) for the first segment means that the file is
+            // empty.
             Err(RestError::Refused { status: 416, .. }) if index == 0 => Ok((Vec::new(), 0)),
             Err(error) => Err(error),
             Ok(response) => {

@@ -57,7 +57,7 @@ pub struct GroupDetails {
     pub kind: ConversationKind,
     /// Its display name.
     pub name: String,
-    /// The members of a group. Of a channel, only the owners and admins.
+    /// All members of a group. For a channel, only the owners and admins are listed.
     pub members: Vec<Member>,
     /// How many members it has.
     pub member_count: u64,
@@ -98,7 +98,7 @@ pub enum Role {
 pub struct MemberPage {
     /// Up to 100 members.
     pub members: Vec<Member>,
-    /// The `after` of the next page, unless this is the last.
+    /// The value to pass as `after` to get the next page. Not set on the last page.
     pub next: Option<String>,
 }
 
@@ -107,11 +107,11 @@ pub struct MemberPage {
 pub struct BanPage {
     /// Up to 100 ids.
     pub user_ids: Vec<String>,
-    /// The `after` of the next page, unless this is the last.
+    /// The value to pass as `after` to get the next page. Not set on the last page.
     pub next: Option<String>,
 }
 
-/// What an invitation leads to.
+/// A description of the group that an invitation is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvitationPreview {
     /// The display name of the group.
@@ -138,7 +138,7 @@ impl Groups {
             history: group.shows_earlier_messages.then_some(api::HistoryVisibility::All),
             custom: parse_custom(group.custom.as_deref())?.as_ref().map(Into::into),
         };
-        // A repetition would create a second group.
+        // This request must not be retried, because a retry could create a second group.
         let request = RestRequest {
             idempotent: false,
             ..json_request(Method::POST, "/v1/groups", &json!(body))
@@ -191,8 +191,9 @@ impl Groups {
             .await
     }
 
-    /// Adds users, 1,000 in each request. In an encrypted group, their devices get its keys. If it
-    /// fails, the earlier requests have taken effect, and it is safe to repeat.
+    /// Adds users, 1,000 per request. In an encrypted group, their devices get its keys.
+    ///
+    /// If the call fails, the earlier requests have taken effect. It is safe to repeat the call.
     pub async fn add_members(&self, group_id: &str, user_ids: Vec<String>) -> Result<()> {
         let (id, users): (_, Vec<UserId>) =
             (parse_group(group_id)?, parse_users("user_ids", &user_ids)?);
@@ -213,7 +214,8 @@ impl Groups {
         self.refetch(group_id).await
     }
 
-    /// Returns the members that follow the user `after`. In a channel it needs an owner or admin.
+    /// Returns a page of members, starting after the user `after`. In a channel, only an owner or
+    /// admin may do this.
     pub async fn members(&self, group_id: &str, after: Option<String>) -> Result<MemberPage> {
         let page: api::MemberPage =
             self.0.shared.fetch_json(&page_path(group_id, "members", after)?).await?;
@@ -223,7 +225,7 @@ impl Groups {
         })
     }
 
-    /// Gives a member another role. It needs an owner.
+    /// Gives a member another role. Only an owner may do this.
     pub async fn set_role(&self, group_id: &str, user_id: &str, role: Role) -> Result<()> {
         let role = match role {
             Role::Owner => api::Role::Owner,
@@ -239,7 +241,7 @@ impl Groups {
         self.change(group_id, flag_request(user_path(group_id, "bans", user_id)?, is_banned)).await
     }
 
-    /// Returns the banned users that follow the user `after`.
+    /// Returns a page of the banned users, starting after the user `after`.
     pub async fn bans(&self, group_id: &str, after: Option<String>) -> Result<BanPage> {
         let page: api_types::moderation::BanPage =
             self.0.shared.fetch_json(&page_path(group_id, "bans", after)?).await?;
@@ -254,7 +256,7 @@ impl Groups {
         self.remove_member(group_id, self.0.shared.user.as_str()).await
     }
 
-    /// Deletes a group and its messages for all members. It needs an owner.
+    /// Deletes a group and its messages for all members. Only an owner may do this.
     pub async fn delete(&self, group_id: &str) -> Result<()> {
         self.change(group_id, delete_request(group_path(group_id)?)).await
     }
@@ -273,7 +275,7 @@ impl Groups {
             .await
     }
 
-    /// Returns what an invitation leads to, without joining.
+    /// Returns a description of the group that an invitation is for, without joining it.
     pub async fn preview_invitation(&self, token: &str) -> Result<InvitationPreview> {
         let preview: api::InvitationPreview =
             self.0.shared.fetch_json(&invitation_path(token)?).await?;
@@ -304,10 +306,12 @@ impl Groups {
         self.refetch(group_id).await
     }
 
-    /// Fetches the group's entry, so that the lists show a change when its call returns.
+    /// Fetches the group's entry in the conversation list again. This is called after a change to
+    /// the group, so that the lists already show the change when the call that made it returns.
     async fn refetch(&self, group_id: &str) -> Result<()> {
         let (shared, id) = (&self.0.shared, ConversationId::group(&parse_group(group_id)?));
-        // The change stands even if this fails, and the list's task tries again.
+        // Ignore a failure. The change has been made regardless, and the list's task fetches the
+        // entry again.
         let _ = shared
             .with_online_client(
                 |client| async move { list::fetch_entry(shared, &client, id).await },
@@ -349,7 +353,8 @@ fn page_path(group_id: &str, list: &str, after: Option<String>) -> Result<String
 }
 
 fn invitation_path(token: &str) -> Result<String> {
-    // A URL parser would resolve a path segment of dots.
+    // Reject a token that consists of dots, because a URL parser would treat `.` or `..` as a
+    // relative path.
     if token.bytes().all(|byte| byte == b'.') {
         return Err(SynodError::invalid("token", "is no invitation"));
     }

@@ -15,7 +15,8 @@ use crate::{Client, Consistency, HistoryQuery, MessagePage, RequestError};
 
 /// The most messages that a node returns at once.
 pub(super) const PAGE_MAX: u32 = 100;
-/// The code with which a node refuses to read after a seq that it has not yet given to a message.
+/// The code with which a node refuses to read after a seq that is beyond the conversation's last
+/// message.
 pub(super) const BEYOND_END: &str = "beyond_end";
 
 /// Fetches the last `limit` messages before the seq `before`. The client stores them.
@@ -45,7 +46,8 @@ async fn fetch(
     before: Option<Seq>,
     limit: u32,
 ) -> Result<MessagePage> {
-    // By its id, because a node would look a name up among both users and groups.
+    // Address the conversation by its id, because a node would look a name up among both users and
+    // groups.
     let conversation = crate::Recipient::Conversation(address.id);
     let query =
         HistoryQuery { conversation, after, before, limit, consistency: Consistency::Linearizable };
@@ -71,19 +73,20 @@ pub(super) async fn decrypted_up_to(
     Ok(result.await.map_err(|_| RequestError::Stopped)?)
 }
 
-/// Some stored messages of a conversation, and the own messages that the cluster has not stored.
+/// A range of a conversation's messages from the local store, together with this device's outgoing
+/// messages that the cluster has not stored.
 pub(super) struct StoredMessages {
     /// In ascending order, including those that are not shown.
     pub(super) frames: Vec<frames::Message>,
-    /// In the order in which they will be sent, after those that were refused.
+    /// Refused messages first, then the others in the order in which they will be sent.
     pub(super) pending: Vec<PendingMessage>,
     pub(super) progress: ConversationProgress,
     decrypted_up_to: Option<Seq>,
 }
 
 impl StoredMessages {
-    /// Reads the pages that `select` returns. The outbox is read in the same visit to the store, so a
-    /// message that is acknowledged meanwhile is neither missing nor there twice.
+    /// Reads the pages that `select` returns. The outbox is read in the same store query, so a
+    /// message that is acknowledged meanwhile is neither missing nor listed twice.
     pub(super) async fn read<F>(
         shared: &Shared,
         client: &Client,
@@ -95,7 +98,9 @@ impl StoredMessages {
             + Send
             + 'static,
     {
-        // Before the store: a message leaves the queue only after it has entered the outbox.
+        // Read the queue before the store. An outgoing message moves from the queue to the store's
+        // outbox, and leaves the queue only after it has entered the outbox. Reading in this order
+        // therefore misses no message.
         let staged = shared.staged_messages(id);
         let decrypted_up_to = decrypted_up_to(client, id).await?;
         let read = move |store: &mut dyn Store| {
@@ -120,7 +125,8 @@ impl StoredMessages {
                 pending.push(message);
             }
         }
-        // A message can be delivered before it is acknowledged.
+        // A node can deliver this device's message before it acknowledges the send. Such a message
+        // is already among the stored ones, so do not also list it as pending.
         let device = client.credentials().device.0;
         pending.retain(|it| {
             !frames.iter().any(|sent| sent.device == device && sent.message_id == it.message_id)
@@ -128,7 +134,7 @@ impl StoredMessages {
         Ok(StoredMessages { frames, pending, progress, decrypted_up_to })
     }
 
-    /// Reads the messages with these seqs, as far as they are stored.
+    /// Reads the messages with these seqs from the store. Those that are not stored are left out.
     pub(super) async fn read_each(
         shared: &Shared,
         client: &Client,
@@ -149,7 +155,8 @@ impl StoredMessages {
         Ok(stored)
     }
 
-    /// Returns one of `frames` as it is shown, with its queued changes, or `None` if it is not shown.
+    /// Converts one of `frames` to the message that the application shows, with the user's queued
+    /// changes applied. Returns `None` if the message is not to be shown.
     pub(super) fn present(
         &self,
         shared: &Shared,
@@ -165,8 +172,8 @@ impl StoredMessages {
     }
 }
 
-/// Returns the messages with these seqs, which are in ascending order. It fetches those that are not
-/// stored, and leaves out those that the cluster does not show either.
+/// Returns the messages with these seqs, which must be in ascending order. Messages that are not in
+/// the store are fetched, and are left out if the cluster does not return them either.
 pub(super) async fn load_each(
     shared: &Shared,
     client: &Client,
@@ -188,7 +195,8 @@ pub(super) async fn load_each(
     Ok(stored.frames.iter().filter_map(|it| stored.present(shared, address, it, &[])).collect())
 }
 
-/// Fetches the messages with these seqs, which are in ascending order, in one request for each run.
+/// Fetches the messages with these seqs, which are in ascending order. Consecutive seqs share a
+/// request.
 pub(super) async fn fetch_each(client: &Client, address: &Address, seqs: &[u64]) -> Result<()> {
     /// Half of the history reads that a node allows a connection at once.
     const REQUESTS_MAX: usize = 4;

@@ -81,8 +81,8 @@ impl KeyBackup {
             .to_string())
     }
 
-    /// Replaces the backup, as when its recovery key is lost, and returns the new key. The messages
-    /// that only the old one had are lost.
+    /// Replaces the backup, for example when its recovery key is lost, and returns the new key.
+    /// Messages that only the old backup had are lost.
     pub async fn replace(&self) -> Result<String> {
         Ok(self
             .0

@@ -19,8 +19,10 @@ use crate::store::SqliteStore;
 use crate::task::Command;
 use crate::{Client, Credentials, Inbox, TokenCallback};
 
-/// After a session has ended, the token function is asked for a new one, but not twice within this
-/// time. A cluster that ends every new session would otherwise cause an endless loop.
+/// The minimum time between two requests to the token function for a new session, after a session
+/// has ended.
+///
+/// Without it, a cluster that ends every new session would cause an endless loop.
 const NEW_SESSION_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// Whether the client can reach the cluster.
@@ -30,7 +32,7 @@ pub enum ConnectionState {
     Connecting,
     /// A node has accepted the connection.
     Online {
-        /// What carries the connection.
+        /// The transport that the connection uses.
         transport: TransportInUse,
         /// Whether all that was waiting for this device has arrived.
         is_caught_up: bool,
@@ -58,7 +60,7 @@ pub enum ConnectionState {
 }
 
 impl ConnectionState {
-    /// Whether a run is under way.
+    /// Whether the client is running: it is connected or trying to connect.
     pub(super) fn is_running(&self) -> bool {
         matches!(self, Self::Connecting | Self::Online { .. } | Self::Offline { .. })
     }
@@ -74,7 +76,7 @@ pub enum TransportInUse {
     WebSocket,
 }
 
-/// Starting. Only the first sign-in with a directory needs the network.
+/// Methods that start a messenger. Only the first sign-in with a directory needs the network.
 ///
 /// Each of these fails with [`SynodError::InvalidInput`] if an option is invalid or the directory
 /// belongs to another user, and with [`SynodError::Storage`] if another client is using it.
@@ -97,7 +99,8 @@ impl Messenger {
         let session = Arc::new(Session::new(options, Some(token.clone()))?);
         let sign_in = async {
             let credentials = session.sign_in_with_token(&token).await?;
-            // A JWT has no refresh token. Its user's id is derived from a claim, and may differ.
+            // Check the user id only if the function returned a session, which has a refresh token.
+            // For a JWT, the user id is derived from a claim and may differ from `user_id`.
             let is_session = !credentials.refresh_token.is_empty();
             if is_session && credentials.user.as_str() != user_id {
                 let detail =
@@ -111,8 +114,9 @@ impl Messenger {
 
     /// Signs in with a password. `device_name` is what the user's list of devices shows.
     ///
-    /// If the directory already has a session of this user, it is continued, and the password is not
-    /// checked. So a program can call this at every start, and stays one device.
+    /// If the directory already has a session of this user, it is continued, and the password is
+    /// not checked. A program can therefore call this at every start without becoming a new device
+    /// each time.
     ///
     /// # Errors
     /// Without a stored session: the code `wrong_credentials`, or [`SynodError::Unavailable`].
@@ -192,28 +196,30 @@ impl Messenger {
         Watcher::new(ViewHandle::spawn(&self.shared, ConnectionView).latest)
     }
 
-    /// Says whether the user is away from the application.
+    /// Tells the client whether the user is away from the application.
     ///
     /// In the background, messages still arrive, but the cluster also sends push notifications for
-    /// them. An idle connection then exchanges a ping every 40 s instead of every 2 s, so the others
-    /// may see the user as online for 100 s after the device has gone.
+    /// them. An idle connection then exchanges a ping every 40 s instead of every 2 s, so other
+    /// users may see this user as online for 100 s after the device has gone.
     pub async fn set_background(&self, is_in_background: bool) {
         self.shared.session.iter().for_each(|session| session.set_background(is_in_background));
         if let Ok(client) = self.shared.client() {
-            // The next run starts in the right mode.
+            // If the client has stopped, the error does not matter: the next run starts in the
+            // right mode.
             let _ = client.command(Command::SetBackground(is_in_background)).await;
         }
     }
 
-    /// Says that the device has another network now. The client drops its sockets, connects again
-    /// without a pause, and gives QUIC another chance.
+    /// Tells the client that the device has switched networks. The client drops its sockets,
+    /// reconnects immediately, and tries QUIC again.
     pub async fn network_changed(&self) {
         if let Some(session) = &self.shared.session {
             session.change(|file| file.udp_blocked_until_ms = 0);
         }
         if let Ok(client) = self.shared.client() {
             client.rest.iter().for_each(|rest| rest.http().forget_sockets());
-            // The next run has new sockets anyway.
+            // This fails if the client has stopped. That does not matter, because its next run
+            // opens new sockets anyway.
             let _ = client.command(Command::Reconnect).await;
         }
     }
@@ -277,7 +283,8 @@ pub(super) fn no_session() -> SynodError {
     SynodError::SignedOut { detail: "the directory has no session".to_owned() }
 }
 
-/// Starts a messenger on the stored session, if it is that of `user_id`, and otherwise on a new one.
+/// Starts a messenger. It continues the stored session if that belongs to `user_id`, and otherwise
+/// signs in to get a new session.
 async fn open(
     session: &Arc<Session>,
     user_id: Option<&str>,
@@ -301,8 +308,10 @@ async fn open(
     Ok(messenger)
 }
 
-/// Asks the token function for a session, if the last one has ended. The application's backend may be
-/// slow, so the caller must hold neither the store nor `shared.transition`, which `suspend` waits for.
+/// Asks the token function for a new session, if the last one has ended.
+///
+/// The application's backend may be slow to answer. The caller must therefore hold neither the
+/// store nor `shared.transition`, because `suspend` waits for both.
 async fn sign_in_if_needed(session: &Session) -> Result<Option<Credentials>> {
     match &session.token {
         Some(token) if session.credentials().is_none() => {
@@ -312,14 +321,15 @@ async fn sign_in_if_needed(session: &Session) -> Result<Option<Credentials>> {
     }
 }
 
-/// Starts another run, on the stored session or else on `new_session`. The caller holds
-/// `shared.transition`.
+/// Starts the client again, with the stored session if there is one and otherwise with
+/// `new_session`. The caller holds `shared.transition`.
 async fn restart(
     shared: &Arc<Shared>,
     session: &Arc<Session>,
     new_session: Option<Credentials>,
 ) -> Result<()> {
-    // Opening the store reads the session again, but a change of network was not saved.
+    // Opening the store reloads the session from its file. Keep the current `udp_blocked_until_ms`,
+    // because a change of network alters it without saving it.
     let udp_blocked_until_ms = session.read(|file| file.udp_blocked_until_ms);
     let store = session.open_store().await?;
     session.change(|file| file.udp_blocked_until_ms = udp_blocked_until_ms);
@@ -338,7 +348,8 @@ async fn start(
 ) -> Result<()> {
     let config = session.config().await?;
     let rest = rest_client(&config)?.with_installation(credentials.installation_id.as_ref());
-    // Before the store is handed to a new device, so that a crash cannot bring the old one back.
+    // Save the credentials before the store is opened with them. If they are those of a new device,
+    // a crash could otherwise make the next start use the old device's credentials again.
     session.set_credentials(Some(credentials.clone()));
     session.save().await?;
     let cancel = shared.stopped.child_token();
@@ -358,7 +369,8 @@ async fn start(
     begin_run(shared, client, inbox, cancel).await
 }
 
-/// Loads what this module has stored, and starts the tasks of a run.
+/// Loads this module's state from the store, and starts the background tasks of a run. A run lasts
+/// until the client is suspended, stops or fails.
 async fn begin_run(
     shared: &Arc<Shared>,
     client: Client,
@@ -378,14 +390,16 @@ async fn begin_run(
     run.spawn(users::keep_watching(shared.clone(), client.clone()));
     if let Some(session) = shared.session.clone() {
         run.spawn(async move {
-            // The addresses are for the next run. This one looks the host up if they all fail.
+            // Resolve the host and save its addresses for the next run. The current run looks the
+            // host up by itself if all of its addresses fail.
             if session.resolve().await == Ok(true) {
                 let _ = session.save().await;
             }
         });
     }
     let shared = shared.clone();
-    // Not cancelled with the run: the end of the inbox shows that the store is closed.
+    // This task is not cancelled when the run ends. It reads the inbox until the inbox closes,
+    // which signals that the store has been closed.
     run.tasks.spawn(async move {
         if let Some(state) = events::receive(&shared, inbox).await {
             tokio::spawn(on_run_failed(shared, state));
@@ -415,8 +429,8 @@ pub(super) async fn end_run(shared: &Shared, state: ConnectionState) {
     shared.presence.lock().clear();
 }
 
-/// Handles a client that has stopped by itself. After the end of a session, it asks the token
-/// function for another, until that works or is refused.
+/// Handles a client that has stopped by itself. If its session has ended, asks the token function
+/// for a new session until that succeeds or is refused.
 fn on_run_failed(
     shared: Arc<Shared>,
     state: ConnectionState,
@@ -427,7 +441,8 @@ fn on_run_failed(
             return end_run(&shared, state).await;
         };
         session.set_credentials(None);
-        // If the old tokens stay in the file, the next start is signed out again.
+        // Ignore a failure. If the old tokens stay in the file, the next start simply finds again
+        // that it is signed out.
         let _ = session.save().await;
         let now = Instant::now();
         let previous = shared.activity.lock().session_ended_at.replace(now);
@@ -437,7 +452,8 @@ fn on_run_failed(
         }
         end_run(&shared, ConnectionState::Connecting).await;
         let mut backoff = Backoff::default();
-        // The application may suspend, stop or resume the client at any time.
+        // The application may suspend, stop or resume the client at any time, so keep checking
+        // whether a restart is still needed.
         let is_needed = || shared.connection().is_running() && shared.run.lock().is_none();
         while is_needed() {
             let signed_in = shared.stopped.run_until_cancelled(sign_in_if_needed(&session)).await;

@@ -1,13 +1,14 @@
 //! This device's copy of the top of the user's conversation list.
 //!
 //! An account may have 100,000 conversations, so the copy has only the pages that a view has asked
-//! for. With the first page, the cluster returns a *sync token*. Given that token, it later returns the
-//! entries that have changed since, and the next token. While a view is open, a task asks for those
-//! changes whenever something has happened.
+//! for. With the first page, the cluster returns a *sync token*. Given that token, it later returns
+//! the entries that have changed since, and the next token. While a view is open, a task asks for
+//! those changes whenever something has happened.
 //!
-//! A message arrives before the cluster's list shows it, or while no view is open, and an own message
-//! may be written offline. Such conversations are *recent*: they are moved to the top at once, until
-//! their entry has been fetched again. Then they are *settled*, and the entry decides their place.
+//! An entry can lag behind its conversation: a message may arrive before the cluster's list shows
+//! it, or while no view is open, and the user may write a message offline. Such a conversation is
+//! called *recent*, and is moved to the top of the list at once. Once its entry has been fetched
+//! again, it is *settled*, and the entry decides its position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,11 +36,13 @@ use crate::task::Command;
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 /// The most entries that a node returns at once.
 pub(super) const PAGE_MAX: u32 = 100;
-/// With more pages of changes than this, starting over is cheaper.
+/// If there are more pages of changes than this, it is cheaper to discard the copy and fetch the
+/// first page again.
 const CHANGE_PAGES_MAX: usize = 10;
-/// The most entries that one update fetches singly.
+/// The maximum number of entries that one update fetches with a request each.
 const SINGLE_FETCHES_MAX: usize = 16;
-/// The copy starts over when it has more entries than this, and no list is on screen.
+/// The copy is discarded and fetched again when it has more entries than this and no list is on
+/// screen.
 const ENTRIES_MAX: usize = 5000;
 /// The most conversations that are remembered as recent.
 const RECENT_MAX: usize = 1000;
@@ -52,12 +55,12 @@ pub(super) struct Entry {
     pub(super) active_at_ms: u64,
 }
 
-/// How far the list with one filter is loaded.
+/// How much of the list has been fetched for one filter.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Cursor {
-    /// `None` at the end of the list.
+    /// The cursor for fetching the next page, or `None` if the end of the list has been reached.
     pub(super) next_after: Option<String>,
-    /// The pages had every entry that was active at this time or later.
+    /// The fetched pages contain every entry that was active at this time or later.
     pub(super) oldest_ms: u64,
 }
 
@@ -67,12 +70,13 @@ pub(super) struct Cursor {
 pub(super) struct ListProgress {
     /// The sync token. `None` before the first page.
     token: Option<String>,
-    /// By the path of a filter's first page.
+    /// The cursor of each filter, keyed by the request path of the filter's first page.
     cursors: BTreeMap<String, Cursor>,
     pub(super) total: Option<UnreadTotal>,
     /// The entries account for all messages that were received up to this time.
     settled_until_ms: u64,
-    /// The conversations that this device has read further than their entry says, and how far.
+    /// The conversations that this device has read further than their entry says, each with the seq
+    /// that it has read up to.
     pub(super) read_ahead: BTreeMap<String, u64>,
 }
 
@@ -80,7 +84,8 @@ pub(super) struct ListProgress {
 pub(super) struct Recent {
     pub(super) address: Address,
     pub(super) at_ms: u64,
-    /// The time is that of the cluster's clock, and not of a message that this device has written.
+    /// True if `at_ms` is the cluster's time of a received message. False if it is the local time
+    /// at which this device wrote a message.
     is_received: bool,
 }
 
@@ -99,9 +104,9 @@ pub(super) struct ListState {
     failed: BTreeSet<ConversationId>,
     /// The open views that show entries.
     pub(super) views: ViewCount,
-    /// Those among them that show a list.
+    /// The open views that show a list. They are also counted in `views`.
     pub(super) list_views: ViewCount,
-    /// Those among them that show the unread total.
+    /// The open views that show the unread total. They are also counted in `views`.
     pub(super) total_views: ViewCount,
 }
 
@@ -134,8 +139,10 @@ impl ListState {
         }
     }
 
-    /// Returns the recent conversations whose entry does not show their last message yet. The cluster's
-    /// list learns of a message a moment after its delivery, but a request for one entry sees it.
+    /// Returns the recent conversations whose entry does not show their last message yet.
+    ///
+    /// These entries must be fetched one by one. The cluster's list learns of a message only a
+    /// moment after its delivery, but a request for a single entry already sees it.
     fn entries_behind(&self, recent: &BTreeMap<ConversationId, Recent>) -> Vec<ConversationId> {
         let is_behind = |(id, recent): &(&ConversationId, &Recent)| {
             self.entries.get(id).is_none_or(|entry| entry.active_at_ms < recent.at_ms)
@@ -159,7 +166,8 @@ struct Batch<'a> {
     shared: &'a Shared,
     records: Vec<Record>,
     changed: Vec<ConversationId>,
-    /// The conversations in which more messages have expired, and up to which seq.
+    /// The conversations in which more messages have expired, each with the seq up to which they
+    /// have expired.
     expired: Vec<(ConversationId, u64)>,
 }
 
@@ -195,10 +203,11 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Notes that a conversation's entry now accounts for the message that made it recent.
+    /// Marks a recent conversation as settled, because its entry now reflects the message that made
+    /// it recent.
     fn settle(&mut self, list: &mut ListState, recent: &Recent) {
         let id = recent.address.id;
-        // After another message it stays recent.
+        // If another message has come since, the conversation stays recent.
         if list.recent.get(&id).is_some_and(|now| now.at_ms == recent.at_ms) {
             list.recent.remove(&id);
             self.changed.push(id);
@@ -245,7 +254,8 @@ impl Entry {
 }
 
 impl Shared {
-    /// Notes a message that has arrived, with the cluster's time.
+    /// Notes that a message has arrived in a conversation. `at_ms` is the message's time by the
+    /// cluster's clock.
     pub(super) fn note_activity(&self, address: &Address, at_ms: u64) {
         self.note_recent(Recent { address: address.clone(), at_ms, is_received: true });
     }
@@ -263,7 +273,8 @@ impl Shared {
         self.list_due.notify_one();
     }
 
-    /// Notes that a conversation has changed. If the copy lacks it, the list's changes may bring it.
+    /// Notes that a conversation has changed, so that its entry is fetched again. If the copy has
+    /// no entry for it, the next request for the list's changes may bring one.
     pub(super) fn refetch_entry_if_known(&self, id: ConversationId) {
         let mut list = self.list.lock();
         if list.entries.contains_key(&id) {
@@ -273,7 +284,8 @@ impl Shared {
     }
 }
 
-/// Reads the copy from the store, and finds the conversations that have been active since.
+/// Reads the copy from the store, and finds the conversations that have been active since it was
+/// last updated.
 pub(super) async fn load(shared: &Shared, client: &Client) -> Result<()> {
     let (progress, entries, newest, outbox) = client
         .query_store(|store| {
@@ -329,7 +341,8 @@ pub(super) async fn fetch_page(
         None => (None, u64::MAX),
     };
     let page = match client.conversations(filter, after.as_deref(), limit).await {
-        // The cursor is from another version of the cluster.
+        // The cluster does not accept the cursor, because another version of the cluster issued it.
+        // Start again from the first page.
         Err(crate::RestError::Refused { status: 400, .. }) if after.is_some() => {
             return start_over(shared, client).await;
         }
@@ -347,7 +360,8 @@ fn apply_next_page(
     oldest_ms: u64,
     page: ConversationPage,
 ) {
-    // A later token would skip changes to the entries of earlier pages.
+    // Keep the sync token that came with the first page. With a later page's token, the client
+    // would miss changes that were made to the entries of earlier pages in between.
     list.progress.token.get_or_insert_with(|| page.token.clone());
     let times = page.conversations.iter().filter_map(|entry| parse_rfc3339(&entry.last_activity));
     let oldest_ms = times.map(|at| at.0).fold(oldest_ms, u64::min);
@@ -364,7 +378,7 @@ pub(super) async fn fetch_entry(
 ) -> Result<bool> {
     let _request = shared.list_request.lock().await;
     let fetched = fetch_entries(shared, client, vec![id]).await;
-    // The list's task tries again.
+    // If the fetch failed, wake the list's task, which tries again.
     fetched.inspect_err(|_| shared.list_due.notify_one())?;
     Ok(shared.list.lock().entries.contains_key(&id))
 }
@@ -382,7 +396,8 @@ pub(super) async fn fetch_found(
     batch.finish(client).await.map(|()| page)
 }
 
-/// The caller holds `shared.list_request`. If some requests fail, the others still count.
+/// Fetches these entries one by one. If some requests fail, the results of the others are still
+/// applied. The caller holds `shared.list_request`.
 async fn fetch_entries(shared: &Shared, client: &Client, ids: Vec<ConversationId>) -> Result<()> {
     let fetched = futures::future::join_all(ids.iter().map(|id| client.conversation(*id))).await;
     let mut batch = Batch::new(shared);
@@ -408,7 +423,8 @@ async fn start_over(shared: &Shared, client: &Client) -> Result<()> {
     let mut batch = Batch::new(shared);
     {
         let list = &mut shared.list.lock();
-        // Without a token there were no pages, but views may have fetched single entries.
+        // Only drop the old entries if pages had been fetched, which the token shows. Otherwise
+        // keep them: views may have fetched them one by one.
         if list.progress.token.take().is_some() {
             Vec::from_iter(list.entries.keys().copied())
                 .into_iter()
@@ -459,7 +475,7 @@ pub(super) async fn keep_current(shared: Arc<Shared>, client: Client) {
     }
 }
 
-/// How an update has ended that got the list's changes.
+/// The outcome of an update that succeeded in fetching the list's changes.
 enum Update {
     Complete,
     /// Some entries or the unread total could not be read.
@@ -469,8 +485,8 @@ enum Update {
 /// Fetches the list's changes, the unread total if it is shown, and some stale entries.
 async fn update(shared: &Shared, client: &Client) -> Result<Update> {
     let _request = shared.list_request.lock().await;
-    // What becomes recent or stale from now on may be newer than the answers, and waits for the next
-    // update.
+    // Take the recent and stale conversations before sending the requests. Any that become recent
+    // or stale later may be newer than the responses, so they wait for the next update.
     let (mut recent, mut stale, wants_total) = {
         let mut list = shared.list.lock();
         (list.recent.clone(), std::mem::take(&mut list.stale), !list.total_views.is_zero())
@@ -486,7 +502,7 @@ async fn update(shared: &Shared, client: &Client) -> Result<Update> {
     stale.extend(shared.list.lock().entries_behind(&recent));
     let fetched_now =
         Vec::from_iter(std::iter::from_fn(|| stale.pop_first()).take(SINGLE_FETCHES_MAX));
-    // Those that fail are noted in `failed`.
+    // Ignore the error. The entries that could not be fetched are recorded in `failed`.
     let _ = fetch_entries(shared, client, fetched_now).await;
 
     let mut batch = Batch::new(shared);

@@ -33,7 +33,8 @@ pub struct NewMessage {
     pub reply_to: Option<u64>,
     /// The seq of the first message of the thread that this one belongs to.
     pub thread: Option<u64>,
-    /// The ids of up to 64 users. By convention the text has `@id` for each.
+    /// The ids of up to 64 users whom the message mentions. By convention the text has `@id` for
+    /// each.
     pub mentions: Vec<String>,
     /// Mentions every member of a group. It needs the capability `mention_all`.
     pub mentions_all: bool,
@@ -41,11 +42,12 @@ pub struct NewMessage {
     pub link_preview: Option<LinkPreview>,
     /// The application's own data: the JSON text of an object, of up to 8 KiB.
     pub custom: Option<String>,
-    /// The cluster stores one message for each device and id. Without one, the client chooses it.
+    /// An id that makes sending idempotent: the cluster stores only one message for each device and
+    /// id. If it is not set, the client chooses one.
     pub message_id: Option<String>,
 }
 
-/// What a page that a message links to is about.
+/// A preview of a web page that a message links to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkPreview {
     /// The page's address. The sender chose it, so check its scheme before you open it.
@@ -65,8 +67,10 @@ pub struct Message {
     pub peer: Peer,
     /// The id of that conversation, as push notifications name it.
     pub conversation_id: String,
-    /// Its position in the conversation, from 1. It never changes. A timeline skips the seqs of key
-    /// changes and of encrypted edits and reactions.
+    /// Its position in the conversation, counted from 1. It never changes.
+    ///
+    /// The seqs in a timeline can have gaps, because key changes and encrypted edits and reactions
+    /// also take a seq but are not shown.
     pub seq: u64,
     /// The id that its sender gave it.
     pub message_id: String,
@@ -84,7 +88,8 @@ pub struct Message {
     pub reply_to: Option<u64>,
     /// The seq of the first message of its thread.
     pub thread: Option<u64>,
-    /// How many messages the thread that it starts has, as far as this device knows.
+    /// If this message starts a thread, the number of messages in that thread, as far as this
+    /// device knows.
     pub reply_count: u64,
     /// The ids of the users whom it mentions.
     pub mentions: Vec<String>,
@@ -106,7 +111,7 @@ pub struct Message {
     pub is_deleted: bool,
     /// Whether it is pinned. Only a timeline and `Messages::pinned` set this.
     pub is_pinned: bool,
-    /// How far an own message has come. Not set for the messages of others.
+    /// The delivery status of this user's own message. Not set for the messages of others.
     pub delivery: Option<Delivery>,
     /// Whether it was encrypted, and whether this device could read it.
     pub encryption: MessageEncryption,
@@ -121,7 +126,7 @@ pub struct Reaction {
     pub text: String,
 }
 
-/// How far an own message has come.
+/// The delivery status of this user's own message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
     /// A quorum of nodes has stored it.
@@ -135,32 +140,36 @@ pub enum Delivery {
 /// Whether a message was encrypted end to end, and why this device cannot read it, if it cannot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageEncryption {
-    /// It was not encrypted. In an encrypted conversation it claims to be older than the encryption,
-    /// which nothing proves, so mark it.
+    /// It was not encrypted.
+    ///
+    /// In an encrypted conversation, such a message claims to predate the encryption. Nothing
+    /// proves that, so the application should mark it.
     Plaintext,
     /// It was encrypted, and this device has decrypted it.
     Decrypted,
-    /// It was decrypted, but it comes from a device that its verified sender has not approved.
-    /// Show a warning with it.
+    /// It was decrypted, but its sender is verified and has not approved the device that sent it.
+    /// Show a warning with the message.
     UnapprovedDevice,
     /// It will be decrypted when the messages before it have arrived.
     Waiting,
-    /// It was sent before this device had the keys. The key backup may supply it.
+    /// It was sent before this device had the conversation's keys. The key backup may supply its
+    /// content.
     BeforeJoining,
-    /// Its keys are gone from this device. The key backup may supply it.
+    /// This device no longer has the keys for it. The key backup may supply its content.
     KeysUnavailable,
-    /// It could not be shown to come from its sender.
+    /// It could not be authenticated as coming from its claimed sender.
     AuthenticationFailed,
     /// It should have been encrypted but was not, so its content is withheld.
     UnexpectedPlaintext,
-    /// It is an invalid change of keys. The keys are replaced automatically.
+    /// It is an invalid MLS handshake (a change of the conversation's keys). The keys are replaced
+    /// automatically.
     InvalidHandshake,
 }
 
-/// An own message that the cluster has not stored.
+/// A message written on this device that the cluster has not stored.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PendingMessage {
-    /// Names it for `Messages::retry` and `Messages::discard`.
+    /// The id to pass to `Messages::retry` and `Messages::discard`.
     pub message_id: String,
     /// When it was written, by this device's clock, in Unix milliseconds.
     pub written_at_ms: u64,
@@ -187,11 +196,12 @@ pub struct PendingFile {
     pub media_type: String,
     /// Its size in bytes.
     pub size: u64,
-    /// How many of those the cluster has.
+    /// How many bytes have been uploaded to the cluster.
     pub uploaded: u64,
-    /// The client's copy, to show a preview. It is deleted once all files of the message are uploaded.
+    /// The path of the client's copy of the file, which can be used to show a preview. The copy is
+    /// deleted once all files of the message are uploaded.
     pub path: Option<String>,
-    /// Its shape or duration.
+    /// Its dimensions or duration.
     pub media: MediaInfo,
 }
 
@@ -272,8 +282,8 @@ impl NewMessage {
 }
 
 impl MessageEncryption {
-    /// Returns the state of a message of the protocol, or `None` if it is not shown: a change of keys,
-    /// or an encrypted edit or reaction.
+    /// Returns the encryption state of a protocol message, or `None` if the message is not shown
+    /// because it is an MLS handshake or an encrypted edit or reaction.
     pub fn of(message: &frames::Message) -> Option<MessageEncryption> {
         Some(match EncryptionStatus::of(message) {
             _ if EncryptionStatus::is_edit_or_reaction(message) => return None,
@@ -294,14 +304,14 @@ impl MessageEncryption {
         })
     }
 
-    /// Whether the message's content is there.
+    /// Whether this device can show the message's content.
     pub fn is_readable(self) -> bool {
         matches!(self, Self::Plaintext | Self::Decrypted | Self::UnapprovedDevice)
     }
 }
 
 impl Message {
-    /// Returns `None` for a message that is not shown.
+    /// Converts a protocol message. Returns `None` for a message that is not shown.
     pub(super) fn new(
         me: &UserId,
         address: &Address,
@@ -342,7 +352,8 @@ impl Message {
         })
     }
 
-    /// Adds what the conversation's cursors say. `decrypted_up_to` is that of the core.
+    /// Updates the message's status from the conversation's cursors. `decrypted_up_to` is the
+    /// result of `Core::decrypted_up_to`.
     pub(super) fn with_progress(
         mut self,
         progress: &ConversationProgress,
@@ -355,7 +366,8 @@ impl Message {
         } else if self.is_own && seq <= delivered {
             self.delivery = Some(Delivery::Delivered);
         }
-        // Delivery has passed it by, so it was never meant for this device.
+        // In-order delivery has already passed this message without decrypting it, so it was never
+        // encrypted for this device.
         if self.encryption == MessageEncryption::Waiting
             && decrypted_up_to.is_none_or(|it| seq <= it)
         {
@@ -364,7 +376,7 @@ impl Message {
         self
     }
 
-    /// Whether it counts as unread until the read position passes it.
+    /// Whether the message counts as unread while it is after the user's read position.
     pub(super) fn is_countable(&self) -> bool {
         !self.is_own && !self.is_deleted
     }
@@ -381,7 +393,7 @@ impl From<frames::LinkPreview> for LinkPreview {
 }
 
 impl PendingMessage {
-    /// Returns `None` for an encrypted edit or reaction.
+    /// Converts a message in the outbox. Returns `None` for an encrypted edit or reaction.
     pub(super) fn of_outbox(send: &OutboxMessage, failure: Option<Failure>) -> Option<Self> {
         if send.relation().is_some() {
             return None;
@@ -409,7 +421,8 @@ impl PendingMessage {
     }
 }
 
-/// Returns the time in an id that the client has chosen, which is a version 7 UUID, and otherwise 0.
+/// Returns the timestamp in a message id, if the id is a version 7 UUID as the client generates
+/// them. Returns 0 for any other id.
 pub(super) fn written_at_ms(message_id: &str) -> u64 {
     let is_uuid = message_id.len() == 32 && message_id.as_bytes()[12] == b'7';
     let time = message_id.get(..12).filter(|_| is_uuid);
@@ -439,8 +452,8 @@ fn decode_base64(text: &str) -> Bytes {
     STANDARD.decode(text).unwrap_or_default().into()
 }
 
-/// Converts a message of the REST API, which does not name the sender's device, to one of the
-/// protocol. As with any message from a node, the marks of decryption are removed.
+/// Converts a REST API message, which does not name the sender's device, to a protocol message. As
+/// with any message from a node, decryption status markers are removed.
 pub(super) fn frame_of_rest(
     id: ConversationId,
     message: api_types::messages::Message,

@@ -26,7 +26,8 @@ use crate::store::Record;
 use crate::task::Command;
 use crate::{OutgoingMessage, SendFuture};
 
-/// How often a user who goes on typing is announced. The others forget it after 6 s.
+/// How often the typing notification is repeated while the user keeps typing. Other clients drop it
+/// after 6 s.
 const TYPING_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Sends and changes messages. A [`Timeline`](super::Timeline) shows them.
@@ -119,7 +120,8 @@ impl Messages {
         shared
             .with_client(|client| async move {
                 while shared.queue.lock().has_work() || !client.pending_sends().await?.is_empty() {
-                    // Even the news that it has lagged is a reason to look again.
+                    // Ignore the result. Even an error that this receiver has lagged is a reason to
+                    // check again.
                     let _ = changes.recv().await;
                     changes = changes.resubscribe();
                 }
@@ -128,8 +130,10 @@ impl Messages {
             .await
     }
 
-    /// Queues a message that was refused again. It follows the messages that have been sent since, but
-    /// may precede one that is still uploading a file.
+    /// Queues a refused message again.
+    ///
+    /// It is sent after the messages that have been sent in the meantime, but may be sent before a
+    /// message that is still uploading a file.
     ///
     /// # Errors
     /// The code `not_found` if no refused message has this id.
@@ -161,8 +165,8 @@ impl Messages {
         Ok(client.enqueue_with(message, dismissed).await.map(drop)?)
     }
 
-    /// Removes a message that was refused or has not left the device, and cancels its upload. Returns
-    /// false if there is none, or if the cluster may have it already.
+    /// Removes a message that was refused or has not left the device, and cancels its upload.
+    /// Returns false if there is no such message, or if the cluster may already have received it.
     pub async fn discard(&self, message_id: &str) -> Result<bool> {
         let client = self.0.shared.client()?;
         if self.0.shared.discard_staged(message_id).await? {
@@ -183,8 +187,10 @@ impl Messages {
         Ok(true)
     }
 
-    /// Returns one message, such as the one that a reply quotes. It is fetched if it is not stored.
-    /// There is none if it has expired, or is from before the user joined.
+    /// Returns one message, such as the one that a reply quotes. It is fetched from the cluster if
+    /// this device has not stored it.
+    ///
+    /// Returns nothing if the message has expired, or is from before the user joined.
     pub async fn get(&self, peer: &Peer, seq: u64) -> Result<Option<Message>> {
         let (shared, address) = (&self.0.shared, self.0.shared.address(peer)?);
         address.message(seq)?;
@@ -205,12 +211,14 @@ impl Messages {
         self.change(peer, seq, MessageChange::Edit(text.to_owned())).await
     }
 
-    /// Deletes a message for all members: an own one, or any as an owner or admin of a group.
+    /// Deletes a message for all members. Users can delete their own messages, and a group's owners
+    /// and admins can delete any.
     pub async fn delete(&self, peer: &Peer, seq: u64) -> Result<()> {
         self.change(peer, seq, MessageChange::Delete).await
     }
 
-    /// Sets this user's one reaction to a message, of up to 64 bytes. Without one, it is removed.
+    /// Sets this user's reaction to a message, of up to 64 bytes, and replaces any earlier one. If
+    /// `reaction` is not set, the user's reaction is removed.
     pub async fn react(&self, peer: &Peer, seq: u64, reaction: Option<String>) -> Result<()> {
         let text = reaction.unwrap_or_default();
         if text.len() > REACTION_BYTES_MAX {
@@ -277,7 +285,8 @@ impl Messages {
             .await
     }
 
-    /// Removes another user's reaction. It needs an owner or admin of an unencrypted group.
+    /// Removes another user's reaction. This works only in an unencrypted group, and only for an
+    /// owner or admin.
     pub async fn remove_reaction(&self, peer: &Peer, seq: u64, user_id: &str) -> Result<()> {
         let id = self.0.shared.address(peer)?.message(seq)?;
         let user = encode_segment(parse_user("user_id", user_id)?.as_str());
@@ -307,7 +316,8 @@ impl Messages {
             super::session::create_private_dir(&directory)?;
             let file = files::download(shared, attachment, &directory.join("forwarded"), |_, _| {})
                 .await?;
-            // The sender of an encrypted message can claim any type, but an upload needs a valid one.
+            // The sender of an encrypted message can claim any media type for a file, but the
+            // upload needs a valid one.
             let is_valid = |text: &String| {
                 text.contains('/') && text.bytes().all(|byte| byte.is_ascii_graphic())
             };
@@ -324,9 +334,10 @@ impl Messages {
 
     /// Asks the cluster to fetch a page, and returns a preview for `NewMessage::link_preview`.
     ///
-    /// The node and the linked site learn the URL. So in an encrypted conversation it fails with the
-    /// code `encrypted_only`, unless the user has asked for a preview and `reveals_url` is true. It
-    /// fails with `not_allowed` unless the operator has turned previews on.
+    /// This reveals the URL to the node and the linked site. So in an encrypted conversation, the
+    /// call fails with the code `encrypted_only` unless `reveals_url` is true. Set that only if the
+    /// user has asked for a preview. The call fails with `not_allowed` unless the operator has
+    /// turned previews on.
     pub async fn preview_link(
         &self,
         peer: &Peer,
@@ -343,7 +354,10 @@ impl Messages {
     }
 
     /// Finds up to `limit` messages (at most 100) that contain all words of `query`, in one
-    /// conversation or in all. This device searches the encrypted ones that it has stored.
+    /// conversation or in all.
+    ///
+    /// The cluster cannot search encrypted messages, so this device searches those that it has
+    /// stored.
     pub async fn search(
         &self,
         query: &str,
@@ -384,7 +398,8 @@ impl Messages {
         })
     }
 
-    /// Asks who has received and read a message of a group. Both lists are empty elsewhere.
+    /// Asks the cluster who has received and read a message of a group. In any other kind of
+    /// conversation, both lists are empty.
     pub async fn receipts(&self, peer: &Peer, seq: u64) -> Result<Receipts> {
         let id = self.0.shared.address(peer)?.message(seq)?;
         let message: api_types::messages::Message =
@@ -395,8 +410,8 @@ impl Messages {
         Ok(Receipts { delivered_to: ids(message.delivered_to), read_by: ids(message.read_by) })
     }
 
-    /// Reports a message to the application's moderators. Of an encrypted one, they can read only the
-    /// `text` that is passed here.
+    /// Reports a message to the application's moderators. If the message is encrypted, they can
+    /// read only the `text` that is passed here.
     pub async fn report(
         &self,
         peer: &Peer,
@@ -412,8 +427,8 @@ impl Messages {
         self.0.shared.send_request(json_request(Method::POST, "/v1/reports", &json!(request))).await
     }
 
-    /// Says whether the user is typing. Call it on every key press: it sends at most one frame in 3 s.
-    /// It does nothing while offline, and in a channel.
+    /// Tells the other members whether the user is typing. Call it on every key press: it sends at
+    /// most one frame every 3 s. It does nothing while offline, or in a channel.
     pub async fn set_typing(&self, peer: &Peer, is_typing: bool) -> Result<()> {
         set_typing(&self.0.shared, self.0.shared.address(peer)?.id, is_typing).await
     }
@@ -463,10 +478,11 @@ pub(super) async fn set_typing(
 /// Where a message comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// The user has written it, so it replaces their draft.
+    /// The user has written the message, so sending it deletes their draft.
     Written,
     Forwarded,
-    /// It was begun earlier, in a conversation that was encrypted then or was not.
+    /// The message completes a stream that was started earlier. `must_encrypt` says whether the
+    /// conversation was encrypted at that time.
     Streamed {
         must_encrypt: bool,
     },
@@ -494,7 +510,7 @@ async fn enqueue(
     if message.files.is_empty() && !was_encrypted && !shared.queue.lock().is_sending_to(id) {
         let message =
             OutgoingMessage { to: address.to.clone(), message_id: Some(message_id.clone()), body };
-        // The receiver is still here.
+        // Sending on the channel cannot fail, because this function still holds the receiver.
         let _ = handover.send(Ok(client.enqueue_with(message, records).await?));
     } else {
         let must_encrypt = was_encrypted || client.is_known_encrypted(id).await;
@@ -504,7 +520,9 @@ async fn enqueue(
             .push_job(address.clone(), Work::Send(Box::new(staged)), Some(handover), records)
             .await;
         pushed.inspect_err(|error| {
-            // After any other error the job may be stored. If it is not, the next start cleans up.
+            // Only delete the file copies after `Unavailable`. After any other error, the job may
+            // have been stored and may still need the copies. If the job was not stored, the next
+            // start deletes them.
             if matches!(error, SynodError::Unavailable { .. }) {
                 shared.remove_copies(&files);
             }
@@ -516,7 +534,8 @@ async fn enqueue(
     Ok((message_id.to_string(), in_outbox))
 }
 
-/// Copies that no job refers to yet. They are deleted if the call that made them fails or is cancelled.
+/// Copies of attached files that no job refers to yet. They are deleted if the call that made them
+/// fails or is cancelled.
 struct NewCopies {
     shared: Arc<Shared>,
     files: Vec<StagedFile>,

@@ -1,10 +1,11 @@
 //! Chooses the transport for each connection, and saves the tokens when they are renewed.
 //!
 //! - In the foreground, QUIC has a head start over WebSocket.
-//! - If QUIC fails where WebSocket works, UDP is blocked. The next connections then use WebSocket at
-//!   once, for an hour or until the network changes, also after a restart.
-//! - In the background, the connection is a WebSocket that is pinged rarely. QUIC cannot do that: a
-//!   node sets its keep-alive before it knows the client, and routers forget a UDP flow after 30 s.
+//! - If QUIC fails where WebSocket works, UDP is blocked. The next connections then use WebSocket
+//!   at once, for an hour or until the network changes, also after a restart.
+//! - In the background, the connection is a WebSocket that is pinged rarely. A QUIC connection
+//!   cannot be pinged that rarely: a node sets the keep-alive interval before it knows the client,
+//!   and routers forget an idle UDP flow after 30 s.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -22,7 +23,7 @@ use crate::connector::{NetworkConnector, QUIC_HEAD_START};
 use crate::rest::RestClient;
 use crate::{Connector, Credentials, RestError, entropy};
 
-/// How long QUIC is left out after it has failed.
+/// How long the client does not try QUIC after finding that UDP is blocked.
 const UDP_BLOCKED_FOR: Duration = Duration::from_secs(3600);
 
 type Dial = Result<FramedConnection, DialError>;
@@ -32,7 +33,7 @@ pub(super) struct Network {
     pub(super) shared: Weak<Shared>,
     pub(super) session: Arc<Session>,
     pub(super) rest: RestClient,
-    /// Looks names up, and tells `rest` about the nodes.
+    /// Resolves host names, and passes the current node addresses to `rest`.
     pub(super) directory: NetworkConnector,
     pub(super) cancel: CancellationToken,
 }
@@ -42,7 +43,8 @@ impl Network {
         let blocked_for_ms = self
             .session
             .read(|file| file.udp_blocked_until_ms.saturating_sub(entropy::unix_time_ms()));
-        // More than the whole period means that the clock was set back.
+        // If more than `UDP_BLOCKED_FOR` remains, the clock was set back, so UDP is not treated as
+        // blocked.
         let is_udp_blocked = (1..=UDP_BLOCKED_FOR.as_millis()).contains(&blocked_for_ms.into());
         let connection = if self.session.is_in_background() {
             self.websocket(node, KeepAlive::Slow).await?
@@ -59,7 +61,8 @@ impl Network {
         Ok(connection)
     }
 
-    /// Opens a WebSocket. Its failure is reported at once, while QUIC could only time out.
+    /// Opens a WebSocket. If that fails, the client is reported as offline at once, without waiting
+    /// for a QUIC attempt, which could only fail by timing out.
     async fn websocket(&self, node: SocketAddr, keepalive: KeepAlive) -> Dial {
         let tls = self.rest.http().tls();
         let dialled = websocket_with_keepalive(tls, node, Encoding::Binary, None, keepalive).await;
@@ -86,7 +89,8 @@ impl Network {
             }
             Either::Right((Err(error), quic)) => quic.await.map_err(|_| error),
             Either::Right((Ok(connection), quic)) => {
-                // One lost packet also lets WebSocket win, so QUIC gets its full time.
+                // WebSocket can also win the race because a single packet was lost. So let the QUIC
+                // attempt run to its end before concluding that UDP is blocked.
                 let session = self.session.clone();
                 tokio::spawn(self.cancel.clone().run_until_cancelled_owned(async move {
                     if quic.await.is_err() {
@@ -102,7 +106,7 @@ impl Network {
 async fn remember_blocked_udp(session: &Arc<Session>) {
     let until_ms = entropy::unix_time_ms() + UDP_BLOCKED_FOR.as_secs() * 1000;
     session.change(|file| file.udp_blocked_until_ms = until_ms);
-    // If it cannot be saved, the next start finds it out again.
+    // Ignore a failure to save. The next start then discovers again that UDP is blocked.
     let _ = session.save().await;
 }
 
@@ -111,8 +115,10 @@ impl Connector for Network {
         Box::pin(self.clone().connect(node))
     }
 
-    /// The new tokens are saved before they are used. Using an old refresh token after its successor
-    /// would end the session.
+    /// Renews the tokens, and saves the new ones before they are used.
+    ///
+    /// Otherwise the client could start with the old refresh token after a crash. Using an old
+    /// refresh token after its successor would end the session.
     fn refresh(&self, old: Credentials) -> BoxFuture<'static, Result<Credentials, RestError>> {
         let Network { session, rest, .. } = self.clone();
         Box::pin(async move {

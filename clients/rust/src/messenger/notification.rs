@@ -1,9 +1,10 @@
 //! Supplies the text of a push notification, in a process other than the application's.
 //!
 //! A push names a conversation and a seq. If the application has not received that message, this
-//! copies the conversation's keys into memory, fetches what follows the store's cursor, applies the
-//! changes of keys among it, and decrypts the one message. The copy is then dropped. Since nothing is
-//! stored or confirmed, the application later receives and decrypts the same messages as usual.
+//! module copies the conversation's keys into memory and fetches the messages after the store's
+//! cursor. It applies the MLS handshakes among them, decrypts the one notified message, and then
+//! drops the copy of the keys. Since nothing is stored or confirmed, the application later receives
+//! and decrypts the same messages as usual.
 
 use std::time::Duration;
 
@@ -25,15 +26,16 @@ use crate::{
     Credentials, EncryptionStatus, RestError, UnreadableReason, conversation_ids, relations,
 };
 
-/// The most messages before the notified one that are fetched to find the changes of keys.
+/// The most messages before the notified one that are fetched to find MLS handshakes.
 const EARLIER_MESSAGES_MAX: u64 = 1000;
-/// Small, because a page of key changes can have megabytes.
+/// Pages are small, because a page of MLS handshakes can have megabytes.
 const PAGE_SIZE: u32 = 50;
 
 /// What a notification shows.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NotificationContent {
-    /// The message. If its `encryption` says that it could not be read, show a general text.
+    /// The message. If its `encryption` field says that it could not be read, show a generic text
+    /// instead.
     pub message: Message,
     /// The display name of its sender, and otherwise their id.
     pub sender_name: String,
@@ -127,9 +129,11 @@ struct Reader {
 }
 
 impl Reader {
-    /// Sends a GET request. If the access token has expired, it gets one for this process alone. That
-    /// does not disturb the application: a refresh can be repeated until its result is used for
-    /// another refresh.
+    /// Sends a GET request. If the access token has expired, refreshes it and uses the new token in
+    /// this process only.
+    ///
+    /// The application can still refresh with the same refresh token. The cluster accepts a refresh
+    /// token repeatedly, until the token that replaced it is used for another refresh.
     async fn get<T: serde::de::DeserializeOwned + 'static>(&mut self, path: &str) -> Result<T> {
         match self.rest.fetch_json(&self.credentials.access_token, path).await {
             Err(RestError::Refused { status: 401, .. }) => {
@@ -141,7 +145,8 @@ impl Reader {
         }
     }
 
-    /// Returns the conversation's entry, unless that takes long: names are not worth a late alert.
+    /// Returns the conversation's list entry, which has the display names. Gives up if that takes
+    /// long, because the names are not worth delaying the notification.
     async fn names(&mut self, me: &UserId, id: CanonicalId) -> Option<Entry> {
         let path = format!("/v1/conversations/{}", id.conversation);
         let mut entry =
@@ -149,7 +154,7 @@ impl Reader {
         conversation_ids::check_entry(&mut entry, me, Some(id.conversation)).ok().map(|()| entry)
     }
 
-    /// Returns the changes of keys after the seq `after`, followed by the message `id` if it exists.
+    /// Returns the MLS handshakes after the seq `after`, followed by the message `id` if it exists.
     async fn fetch(&mut self, id: CanonicalId, mut after: u64) -> Result<Vec<frames::Message>> {
         let mut found = Vec::new();
         while after < id.seq.0 {
@@ -190,7 +195,8 @@ impl Reader {
     ) -> Result<Option<frames::Message>> {
         let seq = id.seq.0;
         let after = snapshot.delivered.0.clamp(seq.saturating_sub(EARLIER_MESSAGES_MAX), seq - 1);
-        // The message alone shows whether the earlier ones are needed.
+        // First fetch only the notified message. The earlier ones are not needed if it is
+        // plaintext.
         let Some(mut message) = self.fetch(id, seq - 1).await?.pop() else { return Ok(None) };
         let mut handshakes = Vec::new();
         if EncryptionStatus::of(&message) != EncryptionStatus::Plaintext {
@@ -202,8 +208,9 @@ impl Reader {
             handshakes.iter().for_each(|handshake| drop(keys.receive(Duration::ZERO, handshake)));
             Result::Ok(keys)
         };
-        // The REST API does not name the sender's device, which the keys check. An attempt uses the
-        // message's key up, so each of the sender's devices is tried with a fresh copy.
+        // Decryption checks the sender's device, but the REST API does not name it. So try each of
+        // the sender's devices. An attempt consumes the message's key, so each needs a fresh copy
+        // of the keys.
         let mut keys = Some(current_keys()?);
         let members = keys.iter().flat_map(|keys| keys.verifications(id.conversation));
         let devices =
@@ -216,7 +223,8 @@ impl Reader {
             message = frames::Message { device, ..ciphertext.clone() };
             match keys.receive(Duration::ZERO, &message) {
                 Received::NewBody(body) => message.body = Some(*body),
-                // Only a node can have written it.
+                // Show nothing. This plaintext arrived after a node claimed to have rewritten an
+                // encrypted history, so only a node can have written it.
                 Received::RewrittenPlaintext => return Ok(None),
                 Received::Plaintext | Received::AlreadyDecrypted => {}
             }

@@ -1,8 +1,8 @@
-//! How an application follows a list or a value that changes.
+//! Subscriptions, through which an application follows a list or a value that changes.
 //!
-//! A view publishes whole snapshots, and only the newest is kept. A listener's diffs are computed when
-//! it asks for them, against the snapshot that it saw last. So a slow listener costs no memory and
-//! holds up nobody: it skips the states that it missed.
+//! A view publishes whole snapshots, and only the newest is kept. A listener's diffs are computed
+//! when it asks for them, against the snapshot that it saw last. So a slow listener costs no memory
+//! and blocks nobody: it skips the states that it missed.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 /// An update that needs more diffs than this is sent as a [`Diff::Reset`].
 const DIFFS_MAX: usize = 256;
 
-/// One step that turns the list that a listener has into the current one.
+/// One step in updating the listener's copy of a list to the current list.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Diff<T> {
     /// Replaces the whole list. The first update of a subscription is always this.
@@ -20,7 +20,7 @@ pub enum Diff<T> {
         /// The new list.
         items: Vec<T>,
     },
-    /// Inserts an item, and moves the later ones back.
+    /// Inserts an item. The indexes of the later items increase by one.
     Insert {
         /// Its position, from 0.
         index: usize,
@@ -61,7 +61,7 @@ impl<T> Diff<T> {
 pub struct Update<T, S> {
     /// The steps to apply, in order. There are none if only the other fields have changed.
     pub diffs: Vec<Diff<T>>,
-    /// What else there is to show, such as whether there are older items.
+    /// The state to show besides the items, such as whether there are older items.
     pub status: S,
     /// Whether items are being fetched from the cluster.
     pub is_loading: bool,
@@ -85,7 +85,7 @@ pub(super) type Latest<T, S> = Option<Arc<Snapshot<T, S>>>;
 pub struct Subscription<T, S> {
     latest: watch::Receiver<Latest<T, S>>,
     seen: Latest<T, S>,
-    /// Returns what identifies an item across its versions.
+    /// Returns an item's key, which stays the same when the item is updated.
     key: fn(&T) -> &str,
 }
 
@@ -141,7 +141,7 @@ impl<S: Clone> Watcher<S> {
     }
 }
 
-/// Returns the steps that turn `old` into `new`, or `None` if they are too many.
+/// Returns the steps that turn `old` into `new`, or `None` if that takes too many steps.
 fn diff<T: Clone + PartialEq>(old: &[T], new: &[T], key: fn(&T) -> &str) -> Option<Vec<Diff<T>>> {
     let kept: HashSet<&str> = new.iter().map(key).collect();
     let mut diffs = Vec::new();
@@ -170,7 +170,8 @@ fn diff<T: Clone + PartialEq>(old: &[T], new: &[T], key: fn(&T) -> &str) -> Opti
             return None;
         }
     }
-    // Only items that repeat a key are left over.
+    // Remove the items that are left over at the end. This only happens if several items have the
+    // same key.
     diffs.extend((new.len()..current.len()).map(|_| Diff::Remove { index: new.len() }));
     (diffs.len() <= DIFFS_MAX).then_some(diffs)
 }

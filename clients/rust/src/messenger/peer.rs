@@ -1,4 +1,4 @@
-//! How an application names a conversation, and the checks of ids and custom data.
+//! Defines `Peer`, by which an application names a conversation, and validates ids and custom data.
 
 use chat::{CanonicalId, ConversationId, CustomData, GroupId, Seq, UserId};
 use proto::frame::SendTarget;
@@ -58,7 +58,8 @@ impl Address {
         Ok(Address { peer: peer.clone(), id: to.conversation(me), to })
     }
 
-    /// Returns the conversation that has a group's id or, without one, the other user's.
+    /// Returns the conversation of `group` if that is given, and otherwise the direct conversation
+    /// with `user`.
     pub(super) fn of_names(
         me: &UserId,
         user: Option<&str>,
@@ -68,7 +69,8 @@ impl Address {
         Address::new(me, &peer).ok()
     }
 
-    /// Returns the conversation that a message names, provided that it is the message's own.
+    /// Returns the conversation that a message's user or group names identify, provided that it
+    /// matches the message's conversation id.
     pub(super) fn of_message(me: &UserId, message: &frames::Message) -> Option<Address> {
         let other = if message.sender == me.as_str() { &message.receiver } else { &message.sender };
         let group = Some(message.group.as_str()).filter(|group| !group.is_empty());
@@ -108,7 +110,7 @@ pub(super) fn parse_conversation(id: &str) -> Result<ConversationId> {
 }
 
 pub(super) fn parse_seq(field: &str, seq: u64) -> Result<Seq> {
-    // The store's integers are signed.
+    // The seq must fit in an `i64`, because the store's integers are signed.
     let is_valid = seq > 0 && i64::try_from(seq.saturating_add(1)).is_ok();
     is_valid
         .then_some(Seq(seq))

@@ -10,7 +10,8 @@ use super::{Messenger, Result, values};
 use crate::rest::{RestRequest, encode_segment, parse};
 
 const PUSH_PATH: &str = "/v1/push";
-/// Has the id and the target of the last registration. The cluster does not show a target again.
+/// The store key for the id and the target of the last registration. They are kept locally because
+/// the cluster never returns a registration's target.
 const STORED_KEY: &str = "push";
 
 /// Push notifications. The cluster sends them while no device of the user is in the foreground, and
@@ -52,8 +53,10 @@ pub enum PushTarget {
 }
 
 impl Push {
-    /// Makes `target` the one place where this device is notified. Call it at each start, and whenever
-    /// the system issues a new token: it changes nothing if the target is registered already.
+    /// Makes `target` the only destination of this device's notifications.
+    ///
+    /// Call it at each start, and whenever the system issues a new token. It changes nothing if the
+    /// target is registered already.
     pub async fn register(&self, target: PushTarget) -> Result<()> {
         let (shared, client) = (&self.0.shared, self.0.shared.client()?);
         let stored: Option<(String, PushTarget)> = values::load(&client, STORED_KEY).await?;
@@ -79,8 +82,8 @@ impl Push {
         self.remove_all_but(None).await.map(drop)
     }
 
-    /// Removes this device's registrations, except the one with the id `kept`. Returns whether that
-    /// one exists.
+    /// Removes this device's registrations, except the one with the id `kept`. Returns whether a
+    /// registration with that id exists.
     async fn remove_all_but(&self, kept: Option<&str>) -> Result<bool> {
         let shared = &self.0.shared;
         let device = shared.client()?.credentials().device.to_string();

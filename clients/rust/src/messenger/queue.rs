@@ -1,16 +1,18 @@
-//! The durable queue for work that goes over REST: messages with files, changes to messages, and the
-//! user's marks on conversations.
+//! The durable queue for work that goes over REST: messages with files, changes to messages, and
+//! the user's marks on conversations.
 //!
-//! It comes before the *outbox*, which is the [`Client`]'s own durable queue. The outbox takes complete
-//! messages, and sends them over the connection. A message without files goes straight there.
+//! Messages pass through this queue before they enter the *outbox*, which is the [`Client`]'s own
+//! durable queue. The outbox takes complete messages, and sends them over the connection. A message
+//! without files goes straight to the outbox.
 //!
-//! Each job is a value in the store, and is deleted when it is done. Doing a job twice is harmless,
-//! so a process that is killed repeats it. A conversation has two *lanes*, each of which runs its jobs
-//! in order: one for messages, and one for the rest, which need not wait for an upload.
+//! Each job is a value in the store, and is deleted when it is done. If the process is killed, the
+//! next run repeats the job, which is harmless. A conversation has two *lanes*, each of which runs
+//! its jobs in order: one for messages, and one for the rest, which need not wait for an upload.
 //!
-//! For example, Ann sends a photo and then writes "look". The text would overtake the photo in the
-//! outbox, so it becomes a job behind it. When the photo is uploaded, one transaction deletes its job
-//! and adds the message to the outbox. Then the same happens to the text.
+//! For example, Ann sends a photo and then writes "look". The text would overtake the photo if it
+//! went straight to the outbox, so it becomes a job behind the photo. When the photo is uploaded,
+//! one transaction deletes its job and adds the message to the outbox. Then the same happens to the
+//! text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -40,17 +42,18 @@ use super::{
 use crate::store::Record;
 use crate::{Client, OutgoingMessage, SendError, SendFuture};
 
-/// The most jobs that may wait, as many as the messages in the outbox.
+/// The most jobs that may wait. It equals the limit on messages in the outbox.
 const JOBS_MAX: usize = 4096;
 /// How many messages upload at the same time. A node allows a user only a few uploads.
 const UPLOADS_MAX: usize = 3;
-/// How many other jobs have a request in flight.
+/// The maximum number of jobs other than uploads that have a request in flight at the same time.
 const REQUESTS_MAX: usize = 8;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Work {
     Send(Box<StagedMessage>),
-    /// `id` lets the cluster recognise a repetition.
+    /// A change to the message `seq`. If the job is repeated, `id` lets the cluster recognise the
+    /// duplicate.
     Change {
         seq: u64,
         id: String,
@@ -59,13 +62,13 @@ pub(super) enum Work {
     Mark(Mark),
 }
 
-/// A message that waits for its own files, or for those of an earlier message.
+/// A message that waits until its own files, or those of an earlier message, are uploaded.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct StagedMessage {
-    /// It has an id, and no files.
+    /// The message, with its id assigned and its files moved to `files`.
     pub(super) message: NewMessage,
     pub(super) files: Vec<StagedFile>,
-    /// It was written to be encrypted, so it must never leave as plaintext.
+    /// Whether the message was written to be encrypted. If so, it must never be sent as plaintext.
     pub(super) must_encrypt: bool,
     /// If this is set, the job only waits for the user to retry or discard it.
     pub(super) failure: Option<Failure>,
@@ -98,20 +101,23 @@ struct StoredJob {
     work: Work,
 }
 
-/// Gets the future of a message's acknowledgement, once the message is in the outbox.
+/// The channel on which a waiting caller is told that its message has entered the outbox. It
+/// carries the future for the cluster's acknowledgement.
 pub(super) type OutboxWaiter = oneshot::Sender<Result<SendFuture>>;
 
 #[derive(Debug)]
 struct Job {
     address: Address,
     work: Work,
-    /// The job is going into the outbox, so it can no longer be discarded here.
+    /// Whether the job's message is being moved to the outbox. If so, it can no longer be discarded
+    /// from this queue.
     is_entering_outbox: bool,
     cancel: CancellationToken,
     waiter: Option<OutboxWaiter>,
 }
 
-/// The jobs of one lane run one after the other.
+/// A sequence of one conversation's jobs that run one after the other. Different lanes run
+/// concurrently.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Lane {
     Messages(ConversationId),
@@ -123,7 +129,8 @@ impl Job {
         Job { address, work, is_entering_outbox: false, cancel: CancellationToken::new(), waiter }
     }
 
-    /// Returns `None` for a message that has failed, which holds nothing up.
+    /// Returns the job's lane. Returns `None` for a message that has failed, so that the message
+    /// does not block other jobs.
     fn lane(&self) -> Option<Lane> {
         match &self.work {
             Work::Send(staged) => {
@@ -145,7 +152,7 @@ fn key(number: u64) -> String {
     format!("job/{number:016x}")
 }
 
-/// The jobs, by their number, which grows.
+/// The queued jobs, keyed by an increasing number.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     jobs: BTreeMap<u64, Job>,
@@ -175,7 +182,8 @@ impl Queue {
         self.jobs.values_mut().for_each(|job| job.waiter = None);
     }
 
-    /// Shows the queued changes of a message as if the cluster had made them.
+    /// Applies the queued changes to `message`, so that it is shown as if the cluster had already
+    /// made them.
     pub(super) fn apply_changes(&self, me: &str, id: ConversationId, message: &mut Message) {
         for work in self.of(id) {
             match work {
@@ -227,7 +235,8 @@ impl Shared {
         Some(self.session.as_ref()?.path(UPLOADS))
     }
 
-    /// Returns the messages that wait here, and not yet in the outbox, in order.
+    /// Returns, in order, the conversation's messages that are in this queue and have not entered
+    /// the outbox yet.
     pub(super) fn staged_messages(&self, id: ConversationId) -> Vec<PendingMessage> {
         let directory = self.uploads_directory().unwrap_or_default();
         let file = |file: &StagedFile| PendingFile {
@@ -290,7 +299,8 @@ impl Shared {
         self.notify(Scope::Conversation(id));
     }
 
-    /// Removes a message that waits here. Returns false if there is none, or it is entering the outbox.
+    /// Removes a message from this queue. Returns false if there is no such message, or if it is
+    /// already entering the outbox.
     pub(super) async fn discard_staged(self: &Arc<Self>, message_id: &str) -> Result<bool> {
         let run = self.current_run()?;
         let (number, mut job) = {
@@ -322,7 +332,8 @@ impl Shared {
         .await
     }
 
-    /// Queues a message that has failed here again, behind the others. Returns false if there is none.
+    /// Moves a message that failed in this queue to the end of the queue, to be tried again.
+    /// Returns false if there is no such message.
     pub(super) async fn retry_staged(self: &Arc<Self>, message_id: &str) -> Result<bool> {
         let (number, address, mut staged) = {
             let mut queue = self.queue.lock();
@@ -338,7 +349,8 @@ impl Shared {
         };
         self.detach(move |shared| async move {
             staged.failure = None;
-            // The user has seen why it failed, and may have given up on encryption.
+            // Decide anew whether the message must be encrypted. The user has seen why it failed,
+            // and may have cancelled encryption since.
             staged.must_encrypt = shared.client()?.is_known_encrypted(address.id).await;
             let replaced = vec![values::delete(key(number))];
             shared.push_job(address, Work::Send(staged), None, replaced).await.map(|()| true)
@@ -350,12 +362,13 @@ impl Shared {
         for (directory, file) in
             self.uploads_directory().iter().flat_map(|it| files.iter().map(move |file| (it, file)))
         {
-            // The next start removes what is left.
+            // Ignore a failure. The next start removes any copies that are left.
             let _ = std::fs::remove_file(directory.join(&file.copy));
         }
     }
 
-    /// Changes a message that waits here. Returns the record that stores it, unless it is gone.
+    /// Changes a message that waits in this queue. Returns the record that stores the change, or
+    /// `None` if the message is no longer queued.
     fn change_staged(
         &self,
         number: u64,
@@ -387,7 +400,7 @@ pub(super) async fn load(shared: &Shared, client: &Client) -> Result<()> {
     blocking(move || {
         let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
         for unused in files.filter(|file| !needed.contains(&file.file_name())) {
-            // The next start tries again.
+            // Ignore a failure. The next start tries again.
             let _ = std::fs::remove_file(unused.path());
         }
         Ok(())
@@ -414,7 +427,8 @@ pub(super) async fn work(shared: Arc<Shared>, client: Client) {
                 running.push(async move {
                     cancel.run_until_cancelled(run).await;
                     if cancel.is_cancelled() {
-                        // The job may have stored its progress just after the user removed it.
+                        // The user has removed the job. Delete it from the store again, because the
+                        // job may have stored its progress just after the removal.
                         let _ = values::write(client, vec![values::delete(key(number))]).await;
                     }
                     lane
@@ -487,7 +501,7 @@ impl Worker<'_> {
 
     /// Uploads a message's files, and moves it to the outbox.
     async fn send(&self, number: u64, address: &Address) -> Result<()> {
-        // The conversation may become encrypted during an upload, which then starts over.
+        // If the conversation becomes encrypted during an upload, the upload starts over.
         let mut staged = loop {
             let Some(staged) = self.shared.queue.lock().staged(number).cloned() else {
                 return Ok(());
@@ -534,7 +548,8 @@ impl Worker<'_> {
     /// Returns whether a message's files must be encrypted.
     async fn is_encrypted(&self, address: &Address, staged: &StagedMessage) -> Result<bool> {
         if staged.files.is_empty() && !staged.must_encrypt {
-            // The outbox finds it out.
+            // There are no files to encrypt. The outbox determines whether the message itself must
+            // be encrypted.
             return Ok(false);
         }
         let is_encrypted =
@@ -568,7 +583,8 @@ impl Worker<'_> {
                 staged.files[index].upload = Some(upload.clone());
                 staged.files[index].uploaded = offset;
             });
-            // If a power loss undoes this, the upload starts over, with another key.
+            // This write need not be durable. If a power loss undoes it, the upload starts over
+            // with another key.
             values::write(self.client, Vec::from_iter(record)).await?;
             if upload.is_complete {
                 return Ok(());
@@ -599,8 +615,9 @@ impl Worker<'_> {
         let _permit = self.requests.acquire().await;
         let applied = self.client.change_message(address.message(seq)?, op, &id).await?;
         if applied.change > 0 {
-            // When this job ends, the timeline shows the stored message again. So store the changed one
-            // now. If that fails, the node still delivers the change a moment later.
+            // When this job ends, the timeline stops applying the queued change and shows the
+            // stored message. So fetch the changed message into the store now. If that fails, the
+            // node still delivers the change a moment later.
             let _ = history::fetch_before(self.client, address, seq + 1, 1).await;
         }
         Ok(())
@@ -613,7 +630,8 @@ impl Worker<'_> {
             Mark::Pinned(is_set) => flag_request(path("pin"), is_set),
             Mark::Archived(is_set) => flag_request(path("archive"), is_set),
             Mark::Unread(is_set) => {
-                // A read confirmation that is still on its way would remove the mark again.
+                // Send any pending read confirmation first. If the confirmation reached the cluster
+                // after this request, it would remove the unread mark again.
                 let progress = self.client.query_store(move |store| store.progress(id)).await?;
                 if progress.local.read > progress.confirmed.read {
                     self.shared.wait_until_online().await;
@@ -630,8 +648,10 @@ impl Worker<'_> {
         self.request_and_refetch(address, request).await
     }
 
-    /// Sends a request that changes a conversation's entry. The job goes on showing the change until
-    /// the stored entry has it.
+    /// Sends a request that changes a conversation's list entry, and fetches the entry again.
+    ///
+    /// The job stays queued until the new entry has arrived. Otherwise the list would briefly show
+    /// the old state.
     async fn request_and_refetch(
         &self,
         address: &Address,

@@ -38,19 +38,22 @@ pub struct MessengerOptions {
     /// The client address of a node or of the load balancer, such as `https://chat.example.com`.
     /// QUIC uses the same port over UDP. The client learns of the other nodes by itself.
     pub url: String,
-    /// A directory for this user alone, which is created if needed. It holds the session, the
-    /// messages and the encryption keys, all unencrypted. Exclude it from backups: a restored copy
-    /// would use keys a second time.
+    /// A directory for this user alone, which is created if needed.
+    ///
+    /// It holds the session, the messages and the encryption keys, all unencrypted. Exclude it from
+    /// backups: a client that started from a restored copy would use encryption keys a second time.
     pub directory: String,
     /// The certificates of the CAs to trust, in PEM. Without it, the system's are trusted.
     pub ca_pem: Option<String>,
-    /// Whether a node may skip a long backlog of an unencrypted conversation, which timelines then
-    /// fetch on demand. Skipped messages cause no event. Set it in an application with a screen.
+    /// Whether a node may skip a long backlog of messages in an unencrypted conversation. Timelines
+    /// then fetch those messages on demand.
+    ///
+    /// Skipped messages cause no event. Set this in an application with a user interface.
     pub skips_backlog: bool,
 }
 
 impl MessengerOptions {
-    /// Returns options that trust the system's CAs and skip nothing.
+    /// Returns options that trust the system's CAs and do not let nodes skip backlogs.
     pub fn new(url: impl Into<String>, directory: impl Into<String>) -> MessengerOptions {
         let (url, directory) = (url.into(), directory.into());
         MessengerOptions { url, directory, ca_pem: None, skips_backlog: false }
@@ -61,7 +64,8 @@ impl MessengerOptions {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct SessionFile {
-    /// Makes this directory one device for all JWTs of the application's issuer.
+    /// The id that identifies this directory as one device, whichever JWT of the application's
+    /// issuer it uses.
     installation_id: String,
     /// The user id that the application gave when it signed in.
     pub(super) opened_for: String,
@@ -123,17 +127,20 @@ impl Session {
         self.path(STORE_FILE)
     }
 
-    /// Opens the store, which keeps other clients out of the directory, and then reads the session.
+    /// Opens the store, and then reads the session. The open store locks other clients out of the
+    /// directory.
     pub(super) async fn open_store(self: &Arc<Self>) -> Result<SqliteStore> {
         let session = self.clone();
         blocking(move || {
             create_private_dir(&session.path(""))?;
-            // SQLite would make the file, and with it the log, readable for everyone.
+            // Create the database file first, so that only its owner can read it. If SQLite created
+            // it, the file and its log would be readable by everyone.
             let path = session.store_path();
             let mut options = File::options();
             #[cfg(unix)]
             std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-            // It fails if the file exists. Any other failure also keeps SQLite from opening it.
+            // Ignore the result. Creation fails if the file already exists, and any other failure
+            // also keeps SQLite from opening it.
             let _ = options.write(true).create_new(true).open(&path);
             let store = SqliteStore::open(&path).map_err(|it| SynodError::of_file(&path, it))?;
             session.load()?;
@@ -251,8 +258,8 @@ impl Session {
         Ok(std::mem::replace(&mut self.file.lock().addresses, addresses.clone()) != addresses)
     }
 
-    /// Returns the configuration of a [`Client`](crate::Client). It has the addresses of the last
-    /// lookup, so that only the first start waits for DNS.
+    /// Returns the configuration of a [`Client`](crate::Client). It uses the addresses saved from
+    /// the last DNS lookup, so that only the first start waits for DNS.
     pub(super) async fn config(&self) -> Result<Config> {
         if self.read(|file| file.addresses.is_empty()) {
             self.resolve().await?;

@@ -1,7 +1,8 @@
-//! The state that a [`Messenger`](super::Messenger), its groups, its views and its tasks share.
+//! The state that is shared by a [`Messenger`](super::Messenger), its method groups, its views and
+//! its tasks.
 //!
-//! The [`Client`] underneath exists only during a *run*: from the start or a `resume` until the next
-//! `suspend` or the end. What must outlast a run is here.
+//! The underlying [`Client`] exists only during a *run*, which lasts from the start or a `resume`
+//! until the next `suspend` or stop. This module holds the state that must outlast a run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,31 +28,34 @@ use super::{ConnectionState, Event, Peer, Result, SynodError, values};
 use crate::rest::RestRequest;
 use crate::{Client, RestError};
 
-/// How many changes a view, and how many events a listener, may lag behind.
+/// The number of change notifications that are buffered for a view, and of events that are buffered
+/// for a listener.
 const CHANGES_BUFFERED: usize = 512;
 const EVENTS_BUFFERED: usize = 1024;
-/// How long a call that needs a node waits while the client is offline. It is enough for the client to
-/// try the next node, if only one has failed.
+/// How long a call that needs a node waits while the client is offline. If only one node has
+/// failed, this is long enough for the client to try the next one.
 const OFFLINE_WAIT: Duration = Duration::from_secs(2);
 
-/// What may have changed, so that the views which show it read it again.
+/// The part of the state that may have changed. The views that show this part read it again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     /// Anything that the device has of this conversation.
     Conversation(ConversationId),
-    /// The cluster has more of this conversation than it delivered, so its end must be fetched.
+    /// The cluster has more messages in this conversation than it delivered, so the conversation's
+    /// end must be fetched.
     Outdated(ConversationId),
-    /// Which conversations the list has, or the unread total.
+    /// The set of conversations in the list, or the unread total.
     List,
     Presence,
     /// Anything that the device has of any conversation.
     AllConversations,
-    /// The state of the connection. Anything may have happened meanwhile.
+    /// The state of the connection. Any other state may have changed too while the client was not
+    /// connected.
     Connection,
 }
 
 impl Scope {
-    /// Whether it may change what is shown of the conversation `id`.
+    /// Whether a change in this scope may affect what is shown of the conversation `id`.
     pub(super) fn concerns(self, id: ConversationId) -> bool {
         match self {
             Scope::Conversation(other) | Scope::Outdated(other) => other == id,
@@ -65,7 +69,7 @@ impl Scope {
 #[derive(Debug, Clone)]
 pub(super) struct Run {
     pub(super) client: Client,
-    /// Ends those tasks, and the application's calls that wait for the network.
+    /// Cancels the run's tasks, and the application's calls that are waiting for the network.
     pub(super) cancel: CancellationToken,
     pub(super) tasks: TaskTracker,
 }
@@ -87,11 +91,12 @@ pub(super) struct Shared {
     pub(super) presence_due: Notify,
     pub(super) list: Mutex<ListState>,
     pub(super) list_due: Notify,
-    /// Held from a request for entries until they are applied, so that none replaces a newer one.
+    /// Held from the time that list entries are requested until they are applied, so that an older
+    /// response cannot replace a newer entry.
     pub(super) list_request: tokio::sync::Mutex<()>,
     pub(super) queue: Mutex<Queue>,
     pub(super) queue_due: Notify,
-    /// Held by the one consumer that a device may have.
+    /// Held while `consume` runs, because a device may have only one consumer.
     pub(super) consumer: tokio::sync::Mutex<()>,
 }
 
@@ -151,7 +156,8 @@ impl Shared {
         self.connection.subscribe()
     }
 
-    /// Replaces the state of the connection, if `applies` is true of the current one.
+    /// Replaces the state of the connection, but only if `applies` returns true for the current
+    /// state.
     pub(super) fn set_connection(
         &self,
         new: ConnectionState,
@@ -170,12 +176,14 @@ impl Shared {
 
     pub(super) async fn wait_until_online(&self) {
         let is_online = |state: &ConnectionState| matches!(state, ConnectionState::Online { .. });
-        // The sender is in `self`, so the channel stays open.
+        // This cannot fail: `self` holds the sender, so the channel stays open.
         let _ = self.connection.subscribe().wait_for(is_online).await;
     }
 
-    /// Fails if the client is offline and stays so for a moment. A request would otherwise be repeated
-    /// until its timeout, and the user would wait for what is known already.
+    /// Fails if the client is offline and stays offline for a moment.
+    ///
+    /// Without this check, a request would be retried until its timeout, and the user would wait
+    /// for a failure that is already known.
     pub(super) async fn check_reachable(&self) -> Result<()> {
         if matches!(self.connection(), ConnectionState::Offline { .. }) {
             let _ = tokio::time::timeout(OFFLINE_WAIT, self.wait_until_online()).await;
@@ -194,7 +202,8 @@ impl Shared {
         self.run.lock().clone().ok_or_else(|| self.why_not_running())
     }
 
-    /// Returns the client, for work that needs only the store and should finish once it has begun.
+    /// Returns the client. Use it for work that needs only the store and must not be abandoned when
+    /// the run ends. Other work uses `with_client`.
     pub(super) fn client(&self) -> Result<Client> {
         Ok(self.current_run()?.client)
     }
@@ -236,7 +245,8 @@ impl Shared {
         self.with_client(work).await
     }
 
-    /// Runs `work` to its end even if the caller stops waiting, for steps that belong together.
+    /// Runs `work` to its end even if the caller stops waiting. Use it for a sequence of steps that
+    /// must not be interrupted.
     pub(super) async fn detach<T, F>(
         self: &Arc<Self>,
         work: impl FnOnce(Arc<Self>) -> F,
@@ -256,7 +266,8 @@ impl Shared {
         self.with_online_client(|client| async move { client.fetch_json(path).await }).await
     }
 
-    /// Like [`Shared::fetch_json`], but stores the response under `key`, and returns that while offline.
+    /// Like [`Shared::fetch_json`], but also stores the response under `key`. While offline,
+    /// returns the stored response.
     pub(super) async fn get_or_stored<T>(&self, path: &str, key: &str) -> Result<T>
     where
         T: Serialize + DeserializeOwned + Send + 'static,
@@ -335,11 +346,12 @@ impl Backoff {
     pub(super) fn next_delay(&mut self) -> Duration {
         let delay = Duration::from_millis(500) * (1 << self.failures.min(7));
         self.failures += 1;
-        // Clients that failed together should not come back together.
+        // Add jitter, so that clients that failed together do not retry together.
         delay - delay / 1024 * u32::from(crate::entropy::random_bytes::<1>()[0])
     }
 
-    /// Pauses, but not beyond the next change of the connection.
+    /// Sleeps for the next backoff delay, or until the state of the connection changes if that is
+    /// sooner.
     pub(super) async fn wait(&mut self, shared: &Shared) {
         let _ = tokio::time::timeout(self.next_delay(), shared.watch_connection().changed()).await;
     }

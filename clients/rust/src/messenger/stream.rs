@@ -1,4 +1,5 @@
-//! Shows a message to the other members while it is being written, as an assistant's answer is.
+//! Streams a message: shows its text to the other members while it is still being written, as for
+//! an assistant's answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +39,7 @@ const PARTIAL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct StreamedAnswer {
     shared: Arc<Shared>,
     address: Address,
-    /// It has an id.
+    /// The message to send at the end. Its id is already assigned.
     message: NewMessage,
     must_encrypt: bool,
     text: watch::Sender<String>,
@@ -51,16 +52,17 @@ pub struct StreamedAnswer {
 #[derive(Debug)]
 struct Poster {
     end: CancellationToken,
-    /// Returns whether it has shown anything.
+    /// The task's result says whether it has posted any partial message.
     task: JoinHandle<bool>,
 }
 
 impl Messages {
-    /// Starts a message whose text the connected members see grow. `message` has its other fields,
-    /// and the start of its text.
+    /// Starts streaming a message: connected members see its text grow. `message` supplies the
+    /// start of the text and the other fields.
     ///
-    /// Nothing authenticates a partial message. So an encrypted conversation sees a typing indicator
-    /// instead, and then the whole message. A channel sees only that.
+    /// Nothing authenticates a partial message. So the members of an encrypted conversation see a
+    /// typing indicator instead, and then the whole message. The members of a channel see only the
+    /// whole message.
     pub async fn stream(&self, peer: &Peer, mut message: NewMessage) -> Result<StreamedAnswer> {
         let (shared, address) = (self.0.shared.clone(), self.0.shared.address(peer)?);
         let message_id = message.assign_id()?.to_string();
@@ -81,17 +83,19 @@ impl Messages {
         Ok(StreamedAnswer { shared, address, message, must_encrypt, text, stop_request, poster })
     }
 
-    /// Asks the writer of a partial message to stop. It then sends the text so far as its message.
+    /// Asks the writer of a partial message to stop. The writer then sends the text so far as its
+    /// finished message.
     pub async fn stop_stream(&self, peer: &Peer, message_id: &str) -> Result<()> {
         self.0.shared.send_request(withdrawal(&self.0.shared.address(peer)?, message_id)).await
     }
 }
 
 impl StreamedAnswer {
-    /// Adds text at the end. It does not wait for the network.
+    /// Appends `text` to the answer. It does not wait for the network.
     ///
     /// # Errors
-    /// [`SynodError::InvalidInput`] if the text would exceed 64 KiB. It then stays as it was.
+    /// [`SynodError::InvalidInput`] if the answer would exceed 64 KiB. The answer then stays as it
+    /// was.
     pub fn append(&self, text: &str) -> Result<()> {
         if self.text.borrow().len() + text.len() > TEXT_BYTES_MAX {
             return Err(SynodError::invalid(
@@ -103,7 +107,7 @@ impl StreamedAnswer {
         Ok(())
     }
 
-    /// Whether a reader has asked for the answer to end here. Then call `finish`.
+    /// Whether a reader has asked the writer to stop. If so, call `finish`.
     pub fn is_stop_requested(&self) -> bool {
         self.stop_request.is_cancelled()
     }
@@ -151,8 +155,9 @@ impl StreamedAnswer {
         let (shared, id) = (self.shared.clone(), self.address.id);
         let request = withdrawal(&self.address, self.message_id());
         async move {
-            // Only after the last partial message, which would bring the answer back. If either
-            // request fails, the readers drop what they show after a while.
+            // Wait for the last partial message to be posted before withdrawing the answer. If it
+            // arrived after the withdrawal, readers would show the answer again. If either request
+            // below fails, the readers drop the partial message or typing indicator after a while.
             if poster.task.await.unwrap_or(false) {
                 let _ = shared.send_request(request).await;
             }
@@ -181,7 +186,8 @@ fn withdrawal(address: &Address, message_id: &str) -> RestRequest<'static> {
     ))
 }
 
-/// Posts the whole text whenever it has changed. One that is lost is made up for by the next.
+/// Posts the whole text whenever it has changed. If one partial message is lost, the next one
+/// replaces it.
 async fn post_partials(
     shared: Arc<Shared>,
     address: Address,
@@ -207,7 +213,7 @@ async fn post_partials(
                 .send_request(json_request(Method::POST, "/v1/messages/partial", &body))
                 .await
             {
-                // As in a channel.
+                // Stop after a permanent refusal, which happens in a channel, for example.
                 Err(error) if error.is_permanent() => break,
                 _ => has_shown = true,
             }

@@ -1,8 +1,9 @@
-//! The messages of a thread.
+//! A view of the messages of a thread.
 //!
 //! The cluster lists the replies of an unencrypted thread, and they are then fetched into the store
-//! like any other message. It cannot see which encrypted messages belong to a thread. So the view also
-//! searches the store: once from the thread's first message on, and then only what is new.
+//! like any other message. But the cluster cannot see which encrypted messages belong to a thread.
+//! So the view also searches the store: once from the thread's first message on, and afterwards
+//! only the new messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use super::view::{Edit, Fetch, Reading, View, ViewHandle};
 use super::{Messenger, Peer, Result, Subscription, TimelineItem};
 use crate::{Client, EncryptionStatus, UnreadableReason};
 
-/// How many stored messages one visit to the store searches, so that sends do not wait for long.
+/// How many stored messages are searched in one store query, so that sends do not wait long for the
+/// store.
 const SEARCH_BATCH: usize = 500;
 
 /// A thread: its first message and the replies, oldest first, kept up to date. It has the encrypted
@@ -37,7 +39,7 @@ const SEARCH_BATCH: usize = 500;
 #[derive(Debug)]
 pub struct MessageThread(ViewHandle<ThreadView>);
 
-/// What there is to show of a thread besides its rows.
+/// The state of a thread that an application shows besides the rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ThreadStatus {
     /// Whether the cluster has more replies, which `load_more` adds.
@@ -101,7 +103,8 @@ impl ThreadView {
                 if message.body.as_ref().is_some_and(|body| body.thread == self.root.seq.0) {
                     self.seqs.insert(message.seq);
                 }
-                // It will be decrypted later, and must be looked at again then.
+                // The thread of a message is unknown until the message is decrypted, so such a
+                // message must be searched again later.
                 let is_waiting = EncryptionStatus::of(message)
                     == EncryptionStatus::Unreadable(UnreadableReason::NotAttempted);
                 if is_waiting && decrypted.is_some_and(|seq| message.seq > seq.0) {
@@ -149,7 +152,8 @@ impl View for ThreadView {
 
     fn note(&mut self, scope: Scope) -> bool {
         if scope == Scope::Outdated(self.address.id) {
-            // The store may have lost the replies, or the key backup has supplied old ones.
+            // Start over, because the store may have lost the replies, or the key backup may have
+            // supplied old ones.
             self.seqs = BTreeSet::from([self.root.seq.0]);
             (self.searched_up_to, self.listed_up_to, self.wants_page) =
                 (self.root.seq.0, None, true);
@@ -161,7 +165,9 @@ impl View for ThreadView {
         let client = shared.client()?;
         self.search_store(&client).await?;
         let row = read_row(shared, &client, &self.address).await?;
-        // Later replies would follow a hole.
+        // While the cluster has more pages of replies, hide the stored replies that come after the
+        // last listed one. Replies in between may not have been fetched yet, so the thread could
+        // have gaps.
         let last = self.listed_up_to.filter(|_| self.has_more).map_or(u64::MAX, |id| id.seq.0);
         let seqs = self.seqs.iter().copied().filter(|seq| *seq > row.gone_up_to && *seq <= last);
         let stored =

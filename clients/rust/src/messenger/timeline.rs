@@ -1,9 +1,9 @@
 //! The messages of a conversation as a screen shows them.
 //!
-//! A timeline is a window on the store: its newest messages before some seq. Seqs have no holes, so
-//! the window shows what is missing. Suppose that the store has 1 to 20 and 900, because a node has
-//! skipped the backlog between them. A window of 50 first shows 1 to 20, a gap and 900. It fetches the
-//! page before 900, and then has 851 to 900.
+//! A timeline is a window on the store: the newest stored messages before some seq. Seqs are
+//! consecutive, so the window can tell which messages are missing. Suppose that the store has 1 to
+//! 20 and 900, because a node has skipped the backlog between them. A window of 50 first shows 1 to
+//! 20, a gap and 900. It fetches the page before 900, and then has 851 to 900.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -28,16 +28,19 @@ use crate::{MessagePage, NewDevice};
 const MESSAGES_MAX: u64 = 1000;
 /// The most partial messages that are shown.
 const PARTIALS_MAX: usize = 8;
-/// How often a conversation with disappearing messages asks which are gone, in the foreground. No
-/// frame announces that.
+/// How often a timeline with disappearing messages asks the cluster which messages have expired,
+/// while the application is in the foreground.
+///
+/// It must poll because no frame announces an expiry.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause before a page is fetched again that the store did not keep.
+/// The pause before fetching a page again if the store did not keep it.
 const REFETCH_DELAY: Duration = Duration::from_secs(1);
 
 /// One row of a timeline or a thread.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TimelineItem {
-    /// Identifies the row. An own message keeps it when the cluster has stored it.
+    /// Identifies the row. The row of this user's outgoing message keeps its id once the cluster
+    /// has stored the message.
     pub id: String,
     /// What the row shows.
     pub content: ItemContent,
@@ -61,7 +64,7 @@ pub enum ItemContent {
     Partial {
         /// Who is writing it.
         sender: String,
-        /// Names it for `Messages::stop_stream`.
+        /// The id to pass to `Messages::stop_stream`.
         message_id: String,
         /// The text so far.
         text: String,
@@ -82,14 +85,15 @@ pub enum ItemContent {
     },
 }
 
-/// What there is to show of a timeline besides its rows.
+/// The state of a timeline that an application shows besides the rows.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TimelineStatus {
     /// The conversation, for the header of the screen.
     pub conversation: Conversation,
     /// Whether `load_older` may add messages.
     pub has_older: bool,
-    /// Whether the window has left the end of the conversation, so that new messages do not show.
+    /// Whether the timeline ends before the conversation's newest message. If so, new messages do
+    /// not appear in it.
     pub has_newer: bool,
     /// The ids of the users who are typing.
     pub typing: Vec<String>,
@@ -118,8 +122,8 @@ pub struct TimelineStatus {
 pub struct Timeline(ViewHandle<TimelineView>);
 
 impl Messenger {
-    /// Returns the timeline of a conversation. It starts with the newest `page_size` messages, from 1
-    /// to 500, and grows by as many.
+    /// Returns the timeline of a conversation. It starts with the newest `page_size` messages, from
+    /// 1 to 500, and each further page that is loaded has the same size.
     pub fn timeline(&self, peer: &Peer, page_size: u32) -> Result<Timeline> {
         let page_size = u64::from(page_size);
         if !(1..=MESSAGES_MAX / 2).contains(&page_size) {
@@ -144,9 +148,11 @@ impl Messenger {
     }
 }
 
-/// Each method that moves the window returns when the subscriptions can see the result. If that needs
-/// messages from the cluster while offline, it shows what is stored, and fails with
-/// [`SynodError::Unavailable`]; the rest follows when a node can be reached.
+/// Each method that moves the window returns when the subscriptions can see the result.
+///
+/// If a method needs messages from the cluster while the client is offline, the timeline shows what
+/// is stored, and the method fails with [`SynodError::Unavailable`]. The missing messages are added
+/// when a node can be reached.
 impl Timeline {
     /// Returns the rows, and then their changes.
     pub fn subscribe(&self) -> Subscription<TimelineItem, TimelineStatus> {
@@ -203,11 +209,12 @@ impl Timeline {
 
 /// Which stored messages a timeline shows.
 struct Window {
-    /// It ends before this seq, or else follows the end of the conversation.
+    /// The window ends before this seq. If `None`, it follows the end of the conversation.
     before: Option<u64>,
-    /// How many messages it has at least, if there are that many.
+    /// The minimum number of messages in the window, if the conversation has that many.
     count: u64,
-    /// Its first seq once it was complete, so that new messages do not push old ones out.
+    /// The window's first seq. It is set once all of the window's messages are loaded, so that new
+    /// messages extend the window instead of pushing old ones out.
     anchor: Option<u64>,
 }
 
@@ -215,7 +222,7 @@ struct TimelineView {
     address: Address,
     page_size: u64,
     window: Window,
-    /// How many messages the last reading had, and the seq of its last.
+    /// The number of messages in the previous read, and the seq of the last of them.
     shown: (u64, u64),
     /// The conversation's last seq, as a node last reported it.
     cluster_last: u64,
@@ -223,7 +230,8 @@ struct TimelineView {
     absent: Vec<RangeInclusive<u64>>,
     /// When the cluster was last asked for the conversation's end. `None` if it must be asked.
     checked_at: Option<Instant>,
-    /// Counts the reasons to ask again, so that an answer from before the last one does not count.
+    /// Incremented whenever the conversation's end must be checked again. The answer to a check
+    /// that started before the last increment is ignored.
     connections: u64,
     /// The `before` of the last page that was fetched.
     last_fetch: Option<u64>,
@@ -231,7 +239,8 @@ struct TimelineView {
 }
 
 impl TimelineView {
-    /// Returns the newest run of seqs between `after` and `before` that the cluster may have.
+    /// Returns the last range of seqs between `after` and `before` that is worth fetching, which
+    /// excludes the seqs that are known to be `absent`.
     fn missing_between(&self, after: u64, before: u64) -> Option<RangeInclusive<u64>> {
         let mut last = before.checked_sub(1)?;
         while let Some(range) = self.absent.iter().find(|range| range.contains(&last)) {
@@ -246,7 +255,8 @@ impl TimelineView {
         (last > floor).then(|| floor + 1..=last)
     }
 
-    /// Notes what a page that was asked to end before `before` says about the seqs that it lacks.
+    /// Updates what is known about missing seqs from `page`, which was requested to end before
+    /// `before`.
     fn on_page(&mut self, before: u64, page: &MessagePage) {
         self.cluster_last = page.last_seq.0;
         let first = page.messages.last().map_or(0, |message| message.seq).saturating_add(1);
@@ -257,7 +267,8 @@ impl TimelineView {
         }
     }
 
-    /// Asks for the conversation's entry and its end. It takes a whole page if the store has nothing.
+    /// Returns a fetch of the conversation's list entry and of its last `limit` messages. If the
+    /// store has no messages, the caller asks for a whole page.
     fn check_end(&self, shared: &Arc<Shared>, limit: u64) -> Fetch<Self> {
         let (shared, address, connections) =
             (shared.clone(), self.address.clone(), self.connections);
@@ -266,7 +277,8 @@ impl TimelineView {
             let page = shared.with_client(|client| async move {
                 let limit = limit.min(PAGE_MAX.into()) as u32;
                 let page = history::fetch_before(&client, address, u64::MAX, limit);
-                // The header can do without the entry, and the list's task tries again.
+                // Ignore a failure to fetch the entry. The header can be shown without it, and the
+                // list's task tries again.
                 tokio::join!(page, list::fetch_entry(shared, &client, address.id)).0
             });
             let page = page.await?;
@@ -310,7 +322,8 @@ impl TimelineView {
         gone_up_to: u64,
     ) -> Result<StoredMessages> {
         let window = &mut self.window;
-        // Only the cluster's answer shows that a jump went beyond the end.
+        // If the user jumped to a seq beyond the end of the conversation, make the window follow
+        // the end instead. Where the end is can only be known once the cluster has answered.
         window.before.take_if(|before| *before > last_seq && self.checked_at.is_some());
         let span = window
             .anchor
@@ -320,7 +333,8 @@ impl TimelineView {
         let select =
             move |store: &mut dyn Store| Ok(vec![crate::timeline::page(store, id, before, limit)?]);
         let mut stored = StoredMessages::read(shared, &shared.client()?, id, select).await?;
-        // The span also counts seqs that are hidden or missing, so the page may start before it.
+        // `span` also counts seqs that are hidden or missing, so the page may start before the
+        // window. Trim it.
         let counted = stored
             .frames
             .iter()
@@ -343,7 +357,8 @@ impl View for TimelineView {
             (self.checked_at, self.last_fetch) = (None, None);
         }
         if scope == Scope::Outdated(self.address.id) {
-            // Its history may have been rewritten, or the user may have joined again.
+            // Forget what is known about the conversation's seqs. Its history may have been
+            // rewritten, or the user may have joined again.
             (self.cluster_last, self.absent) = (0, Vec::new());
         }
         scope.concerns(self.address.id)
@@ -352,7 +367,8 @@ impl View for TimelineView {
     async fn read(&mut self, shared: &Arc<Shared>) -> Result<Reading<Self>> {
         let client = shared.client()?;
         let row = read_row(shared, &client, &self.address).await?;
-        // An entry may be older than a restore of the cluster, which a node's own answer is not.
+        // Once a node has reported the conversation's last seq, use that instead of the one in the
+        // list entry. The entry may date from before the cluster was restored from a backup.
         let known_last = if self.checked_at.is_some() {
             self.cluster_last
         } else {
@@ -419,7 +435,8 @@ impl View for TimelineView {
             typing: live.typists,
         };
         add_unsent(&mut items, stored.pending, &status);
-        // A partial message can arrive after the message that it became.
+        // Hide a partial message whose finished message is already stored. A partial message can
+        // arrive after the finished one.
         let is_unfinished = |it: &proto::frames::Partial| {
             !has_newer
                 && !stored
@@ -474,8 +491,10 @@ fn own_id(message_id: &str) -> String {
     format!("own/{message_id}")
 }
 
-/// Raises the reply counts to the replies in the window. A stored count is that of the time when its
-/// message was fetched, and the cluster cannot count encrypted replies.
+/// Raises each message's reply count to at least the number of its replies in the window.
+///
+/// A stored count may be too low: it dates from when the message was fetched, and the cluster
+/// cannot count encrypted replies.
 fn count_replies(items: &mut [TimelineItem]) {
     let mut counts = std::collections::BTreeMap::<u64, u64>::new();
     for item in items.iter_mut().rev() {
@@ -487,8 +506,8 @@ fn count_replies(items: &mut [TimelineItem]) {
     }
 }
 
-/// Adds the messages that wait at the end, and each refused one where it was written, if that is
-/// within the window.
+/// Adds unsent messages to the rows. Those that are waiting to be sent go at the end. A refused one
+/// is placed by the time at which it was written, if that time is within the window.
 fn add_unsent(items: &mut Vec<TimelineItem>, unsent: Vec<PendingMessage>, status: &TimelineStatus) {
     for message in unsent {
         let is_later = |item: &TimelineItem| matches!(&item.content, ItemContent::Stored { message: other } if other.sent_at_ms > message.written_at_ms);

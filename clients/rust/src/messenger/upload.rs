@@ -1,8 +1,9 @@
 //! Uploads the files of queued messages with the tus protocol, so that an upload continues where it
 //! was after a lost connection or a restart.
 //!
-//! A file is copied into the client's directory first. The application may then delete or change its
-//! own, and an upload that continues with the same key encrypts the same bytes.
+//! A file is copied into the client's directory first. The application may then delete or change
+//! the original. The copy also ensures that an upload which resumes with the same key encrypts the
+//! same bytes.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -27,7 +28,8 @@ const UPLOADS_PATH: &str = "/v1/uploads";
 /// A file of a queued message.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct StagedFile {
-    /// The name of the copy. It is no whole path, because iOS moves an app's directory.
+    /// The file name of the copy. The full path is not stored, because iOS can move an app's
+    /// directory.
     pub(super) copy: String,
     pub(super) name: String,
     pub(super) media_type: String,
@@ -42,13 +44,13 @@ pub(super) struct StagedFile {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Upload {
     pub(super) location: String,
-    /// In hexadecimal, if the file is encrypted.
+    /// The file's encryption key in hexadecimal, if the file is encrypted.
     pub(super) key: Option<String>,
     pub(super) is_complete: bool,
 }
 
 impl StagedFile {
-    /// Checks `file`, and makes a durable copy of it in `directory`. It blocks.
+    /// Checks `file`, and makes a durable copy of it in `directory`. This does blocking IO.
     pub(super) fn copy_from(file: NewFile, directory: &Path) -> Result<StagedFile> {
         let path = Path::new(&file.path);
         let default_name = || path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -59,7 +61,8 @@ impl StagedFile {
                 format!("may have a name and a type of at most {FILE_NAME_BYTES_MAX} bytes");
             return Err(SynodError::invalid("files", detail));
         }
-        // Opening a pipe would block, and copying a device might never end.
+        // Accept only regular files. Opening a pipe would block, and copying a device might never
+        // end.
         let is_regular = path.metadata().map_err(|it| SynodError::of_file(path, it))?.is_file();
         if !is_regular {
             return Err(SynodError::of_file(path, "not a regular file"));
@@ -81,12 +84,13 @@ impl StagedFile {
         Ok(StagedFile { copy, name, media_type, size, media, upload: None, uploaded: 0 })
     }
 
-    /// Returns the upload, unless there is none or it is not encrypted as it must be now.
+    /// Returns the file's upload, if it has one and that upload's encryption matches
+    /// `is_encrypted`.
     pub(super) fn usable_upload(&self, is_encrypted: bool) -> Option<&Upload> {
         self.upload.as_ref().filter(|upload| upload.key.is_some() == is_encrypted)
     }
 
-    /// Returns how a message refers to the uploaded file.
+    /// Returns the URI and the description with which a message refers to the uploaded file.
     pub(super) fn attachment(&self) -> Option<(String, chat::Attachment)> {
         let upload = self.upload.as_ref()?;
         let asset = upload.asset()?;
@@ -95,13 +99,15 @@ impl StagedFile {
         Some((attachment_uri(asset, upload.key.as_deref(), self.media), described))
     }
 
-    /// Returns the size of what the cluster stores.
+    /// Returns the number of bytes to upload, which for an encrypted file includes the tag of each
+    /// segment.
     pub(super) fn stored_size(&self, is_encrypted: bool) -> u64 {
         let segments = self.size.div_ceil(SEGMENT_BYTES - TAG_BYTES).max(1);
         self.size + if is_encrypted { segments * TAG_BYTES } else { 0 }
     }
 
-    /// Creates an upload, with a new key if `is_encrypted`. The cluster then learns only the size.
+    /// Creates an upload. If `is_encrypted`, the upload gets a new key, and the cluster learns only
+    /// the file's size, not its name or type.
     pub(super) async fn create_upload(
         &self,
         client: &Client,
@@ -129,7 +135,7 @@ impl StagedFile {
 }
 
 impl Upload {
-    /// The location is `/v1/uploads/{node}-{asset}`.
+    /// Returns the asset id in the upload's location, which is `/v1/uploads/{node}-{asset}`.
     fn asset(&self) -> Option<AssetId> {
         self.location.rsplit_once('-')?.1.parse().ok()
     }
@@ -138,7 +144,8 @@ impl Upload {
     pub(super) async fn offset(&self, client: &Client) -> Result<Option<u64>> {
         match exchange(client, &tus_request(Method::HEAD, &self.location)).await {
             Err(RestError::Refused { status: 404 | 410, .. }) => Ok(None),
-            // The response to HEAD has no body that could say whether to try again.
+            // Treat any other refusal as temporary, because a response to HEAD has no body that
+            // could say whether to try again.
             Err(error @ RestError::Refused { .. }) => Err(SynodError::unavailable(error)),
             response => offset_of(&response?).map(Some),
         }
@@ -153,7 +160,8 @@ impl Upload {
         request.headers.push(("upload-offset", offset.to_string()));
         request.body = Some(part.into());
         match exchange(client, &request).await {
-            // An earlier attempt has moved the offset or is still running, or the upload has expired.
+            // Treat these refusals as temporary. They mean that an earlier attempt has moved the
+            // offset or is still running, or that the upload has expired.
             Err(error @ RestError::Refused { status: 404 | 409 | 410 | 423, .. }) => {
                 Err(SynodError::unavailable(error))
             }
@@ -163,7 +171,7 @@ impl Upload {
         }
     }
 
-    /// Returns the request that frees the upload's share of the user's quota.
+    /// Returns the request that deletes the upload, which frees its share of the user's quota.
     pub(super) fn cancellation(&self) -> RestRequest<'static> {
         match self.asset().filter(|_| self.is_complete) {
             Some(asset) => RestRequest::new(Method::DELETE, format!("/v1.0/asset/{asset}"), None),
@@ -182,7 +190,7 @@ fn offset_of(response: &Response) -> Result<u64> {
     offset.ok_or_else(|| SynodError::unknown("the node named no offset"))
 }
 
-/// Returns what the cluster must store from `offset` to the end of that segment.
+/// Returns the bytes to upload from `offset` to the end of the segment that contains it.
 fn read_part(path: &Path, key: Option<&FileKey>, offset: u64) -> Result<Vec<u8>> {
     let index = offset / SEGMENT_BYTES;
     let plain_bytes = SEGMENT_BYTES - if key.is_some() { TAG_BYTES } else { 0 };

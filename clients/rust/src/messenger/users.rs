@@ -50,7 +50,7 @@ pub struct Profile {
     pub custom: Option<String>,
 }
 
-/// Whether a user is there.
+/// Whether a user is online, and when they were last active.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Presence {
     /// The user's id.
@@ -73,8 +73,10 @@ impl From<api::Profile> for Profile {
 }
 
 impl Users {
-    /// Fetches a user's profile. Offline, it returns the one that was fetched last. The rows of the
-    /// conversation list bring the profiles that they need.
+    /// Fetches a user's profile. While offline, it returns the one that was fetched last.
+    ///
+    /// The conversation list does not need this call, because its rows already contain their
+    /// profiles.
     pub async fn profile(&self, user_id: &str) -> Result<Profile> {
         let (path, key) =
             (user_path("users", user_id)?, format!("profile/{}/", encode_segment(user_id)));
@@ -87,15 +89,17 @@ impl Users {
     }
 
     /// Finds up to 20 users by the start of their id or name. If the operator has turned the search
-    /// off, it finds only a whole id.
+    /// off, it finds a user only by their exact id.
     pub async fn search(&self, query: &str) -> Result<Vec<Profile>> {
         let path = format!("/v1/users?query={}&limit=20", encode_segment(query));
         let found: api::FoundUsers = self.0.shared.fetch_json(&path).await?;
         Ok(found.users.into_iter().map(Profile::from).collect())
     }
 
-    /// Returns the presence of these users, and then each change. It leaves out a user whose presence
-    /// is not known, or whom this user may not see. All watchers together can name 500 users.
+    /// Returns the presence of these users, and then each change.
+    ///
+    /// A user is left out if their presence is not known, or if this user may not see it. All
+    /// watchers together can watch at most 500 users.
     pub fn watch_presence(&self, user_ids: Vec<String>) -> Result<Watcher<Vec<Presence>>> {
         let shared = &self.0.shared;
         let users: BTreeSet<UserId> = parse_users("user_ids", &user_ids)?;
@@ -127,7 +131,7 @@ impl Users {
     /// allows that again.
     pub async fn set_blocked(&self, user_id: &str, is_blocked: bool) -> Result<()> {
         self.0.shared.send_request(flag_request(user_path("blocks", user_id)?, is_blocked)).await?;
-        // This only updates the stored list.
+        // Fetch the list of blocked users only to update its stored copy.
         let _ = self.blocked().await;
         Ok(())
     }
@@ -153,7 +157,8 @@ pub(super) async fn load_avatar(
         messenger.shared.fetch_bytes(RestRequest::new(Method::GET, path, None)).await?.to_vec();
     blocking(move || {
         create_private_dir(&directory)?;
-        // The names are hashes, so this evicts at random.
+        // Delete the avatars beyond the limit. The file names are hashes, so the choice is
+        // effectively random.
         for old in std::fs::read_dir(&directory)
             .into_iter()
             .flatten()
@@ -185,10 +190,10 @@ pub(super) fn avatar_request(path: String, image: Option<Vec<u8>>) -> Result<Res
     })
 }
 
-/// The users whom the watchers name, and what the node has reported of them.
+/// The users whose presence is being watched, and the presence that the node has reported for them.
 #[derive(Debug, Default)]
 pub(super) struct PresenceState {
-    /// How many watchers name each user.
+    /// The number of watchers that watch each user.
     watchers: BTreeMap<UserId, usize>,
     known: BTreeMap<UserId, Presence>,
 }
@@ -206,7 +211,7 @@ impl PresenceState {
     }
 }
 
-/// Sends the node the users of all watchers, whenever they change.
+/// Sends the node the combined list of users that the watchers watch, whenever that list changes.
 pub(super) async fn keep_watching(shared: Arc<Shared>, client: Client) {
     let mut is_watching = false;
     loop {

@@ -26,8 +26,8 @@ pub(super) fn delete(key: impl Into<String>) -> Record {
     Record::Value { key: key.into(), value: None }
 }
 
-/// Reads the values whose keys start with `prefix`. One that cannot be parsed is left out: most are
-/// copies that the cluster supplies again.
+/// Reads the values whose keys start with `prefix`. A value that cannot be parsed is left out. That
+/// is acceptable because most values are copies of data that the cluster supplies again.
 pub(super) fn read_all<T: DeserializeOwned + 'static>(
     store: &mut dyn Store,
     prefix: &str,
@@ -57,7 +57,7 @@ pub(super) async fn load<T: DeserializeOwned + Send + 'static>(
     Ok(client.query_store(move |store| read(store, &key)).await?)
 }
 
-/// Writes records that a power loss may undo. Later reads see them.
+/// Writes records without making them durable, so a power loss may undo them. Later reads see them.
 pub(super) async fn write(client: &Client, records: Vec<Record>) -> Result<()> {
     Ok(client.command(Command::Write(records)).await?)
 }

@@ -1,8 +1,10 @@
-//! The task behind everything that an application can observe.
+//! Runs views. A view is a list or a value that an application observes, and each has a background
+//! task that keeps it up to date.
 //!
 //! A view never applies events to its own state. When something that it shows may have changed, it
-//! reads the store again and publishes the result. If the store lacks something, the view names a
-//! fetch; the task runs that beside further reads, and repeats it after a failure.
+//! reads the store again and publishes the result. If the store lacks something, the view also
+//! returns a *fetch*, a request to the cluster for the missing data. The task runs that fetch
+//! concurrently with further reads, and repeats it after a failure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +18,15 @@ use super::observe::{Latest, Snapshot};
 use super::shared::{Backoff, Scope, Shared};
 use super::{ConnectionState, Result, SynodError};
 
-/// The changes within this time share one read. It is shorter than a frame of a screen.
+/// Changes that occur within this delay are handled by a single read. The delay is shorter than one
+/// display frame.
 const COALESCE_DELAY: Duration = Duration::from_millis(10);
-/// What a view assumes if it was too slow and has missed changes. It then does what it would after a
-/// reconnect, when anything may have changed too.
+/// The scope of change that a view assumes if it was too slow and has missed notifications. The
+/// view then behaves as it does after a reconnect, when anything may have changed too.
 const ANYTHING: Scope = Scope::Connection;
 
-/// Something that is read from the store and from the client's memory.
+/// A list or value for the application, which is computed from the store and from the client's
+/// memory.
 pub(super) trait View: Send + Sized + 'static {
     type Item: PartialEq + Send + Sync;
     type Status: PartialEq + Send + Sync;
@@ -43,7 +47,7 @@ pub(super) struct Reading<V: View> {
     pub(super) status: V::Status,
     /// Fetches the next thing that is missing.
     pub(super) fetch: Option<Fetch<V>>,
-    /// When the reading becomes outdated by the passing of time alone.
+    /// The time at which this reading becomes outdated even if nothing changes.
     pub(super) expires_at: Option<Instant>,
 }
 
@@ -86,8 +90,11 @@ impl<V: View> ViewHandle<V> {
         ViewHandle { latest, requests }
     }
 
-    /// Changes the view, and waits until it has published all that it now has to show. If some of
-    /// that cannot be fetched, it publishes what it has and returns the error.
+    /// Applies `edit` to the view, and waits until the view has published its complete new
+    /// contents.
+    ///
+    /// If some of the contents cannot be fetched, the view publishes what it has, and this returns
+    /// the error.
     pub(super) async fn edit(&self, edit: impl FnOnce(&mut V) + Send + 'static) -> Result<()> {
         let (reply, result) = oneshot::channel();
         self.requests.send((Box::new(edit), reply)).map_err(|_| SynodError::Stopped)?;
@@ -115,7 +122,7 @@ impl<V: View> ViewTask<V> {
             tokio::select! {
                 biased;
                 () = self.publisher.closed() => return,
-                // The last reading says that the client has stopped.
+                // Read the view one last time, so that it publishes that the client has stopped.
                 () = self.shared.stopped.cancelled() => return self.refresh().await,
                 Some((edit, waiter)) = requests.recv() => {
                     edit(&mut self.view);
@@ -165,8 +172,8 @@ impl<V: View> ViewTask<V> {
         let reading = match Box::pin(self.view.read(&self.shared)).await {
             Ok(reading) => reading,
             Err(error) => {
-                // Only a busy store needs a timer. After any other error the client is not running, and
-                // this task is woken when it runs again.
+                // Retry on a timer only if the store was busy. Any other error means that the
+                // client is not running, and this task is woken when it runs again.
                 let is_busy = matches!(error, SynodError::Unavailable { .. });
                 self.wake_at = is_busy.then(|| Instant::now() + self.backoff.next_delay());
                 return self.answer_waiters(&Err(error));
@@ -188,7 +195,10 @@ impl<V: View> ViewTask<V> {
         outcome.inspect(|outcome| self.answer_waiters(outcome));
     }
 
-    /// Starts `fetch` if it can run now. Returns how loading has ended, or `None` while it goes on.
+    /// Starts `fetch` if it can run now.
+    ///
+    /// Returns `Some(Ok(()))` if there is nothing to fetch, and `Some(Err(_))` if the last fetch
+    /// failed or the client is offline. Returns `None` while the view is still loading.
     fn start_fetch(&mut self, fetch: Option<Fetch<V>>) -> Option<Result<()>> {
         self.failure.take_if(|(_, retry_at)| fetch.is_none() || *retry_at <= Instant::now());
         let Some(fetch) = fetch else { return Some(Ok(())) };

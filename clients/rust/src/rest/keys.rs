@@ -42,8 +42,8 @@ impl RestClient {
         };
         match response {
             Ok(response) => response,
-            // The connection also detects the expired token and refreshes it, so a retry can
-            // succeed.
+            // Treat a rejected token as a temporary failure. The client's connection also detects
+            // the expired token and refreshes it, so a retry can succeed.
             Err(error) if error.ends_session() => KeyResponse::Unavailable,
             Err(RestError::Refused { status: 400..=499, problem }) => match problem.known_code() {
                 Some(code) if is_gone(code) => KeyResponse::Gone(code),
@@ -137,7 +137,8 @@ impl RestClient {
     ) -> Result<DeviceList, RestError> {
         let mut list = DeviceList::parse(user, &self.fetch_packages(token, user).await?);
         if needs_identity && !list.has_identity() {
-            // The entry sorts before all others that begin with its id.
+            // One result is enough, because the identity's entry sorts before all other entries
+            // whose id has the same prefix.
             let id = identity_entry_id(user);
             let path = format!("{ENTRIES_PATH}?prefix={}&limit=1", encode_segment(&id));
             let is_backed_up = match self.fetch_json::<KeyBackupPage>(token, &path).await {

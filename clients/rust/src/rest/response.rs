@@ -87,8 +87,10 @@ pub(super) fn parse_login(body: &[u8], user: &UserId) -> Result<Credentials, Res
 }
 
 /// Parses the response to a login or refresh. A refresh may omit the user and device, which are
-/// then taken from `old`. It must not change them, because the application saves the credentials,
-/// and at its next start the store and the keys would follow them.
+/// then taken from `old`.
+///
+/// A refresh must not change the user or the device. The application saves the credentials, so at
+/// its next start the store and the keys would be used for that other user or device.
 pub(crate) fn parse_credentials(
     body: &[u8],
     old: Option<&Credentials>,

@@ -1,8 +1,8 @@
 //! Hands a store over to the device that a new login of the same user has created.
 //!
 //! A node can end a session at any time, and so make the user log in again. If that emptied the
-//! store, a node could erase the user's verifications and warnings whenever they are in its way.
-//! So the history and all secrets stay, and only what the cluster keeps for each device starts over.
+//! store, a malicious node could erase the user's verifications and warnings at will. So the
+//! history and all secrets are kept. Only the state that the cluster keeps per device is reset.
 
 use std::collections::BTreeSet;
 
@@ -13,18 +13,22 @@ use proto::frames::Problem;
 use super::{Record, StoredState};
 use crate::Cursors;
 
-/// The secret that names the device for which the other secrets were made, in 16 hex digits. By it
-/// the keyring notices an adoption, and discards the previous device's keys.
+/// The name of the secret that records which device the other secrets were made for, as 16 hex
+/// digits.
+///
+/// The keyring uses it to detect that a new device has adopted the store, and then discards the
+/// previous device's keys.
 const DEVICE_SECRET: &[u8] = b"synod/device";
 
 impl StoredState {
-    /// Returns the records that prepare this state of the device `previous` for a new device of the
-    /// same user. [`Store::load`](super::Store::load) applies them.
+    /// Returns the records that convert this state, which belongs to the device `previous`, for a
+    /// new device of the same user. [`Store::load`](super::Store::load) applies them.
     ///
-    /// An outbox message that `previous` may have sent is refused with `unknown_outcome`. The
-    /// cluster recognises retries only from the same device, so it could store the message twice.
+    /// An outbox message that `previous` may have sent is marked as refused with `unknown_outcome`.
+    /// The cluster recognises retries only from the same device, so if the new device sent the
+    /// message again, it could be stored twice.
     pub fn adoption_records(&self, previous: DeviceId) -> Vec<Record> {
-        // The new device may have to use another key backup.
+        // Reset the backup marks, because the new device may have to use another key backup.
         let mut records = vec![Record::ResumeToken(String::new()), Record::KeyBackupReset];
         // Stores of version 0.2 do not say to which device their secrets belong.
         if !self.secrets.iter().any(|(name, _)| name == DEVICE_SECRET) {
@@ -34,7 +38,8 @@ impl StoredState {
         }
         for progress in &self.conversations {
             let conversation = progress.conversation;
-            // The read cursor is the user's, but the new device has confirmed no delivery yet.
+            // Keep the read cursor, which belongs to the user. Reset the delivery cursor, because
+            // the new device has confirmed no delivery yet.
             let confirmed = Cursors { delivered: Seq(0), ..progress.confirmed };
             records.extend([
                 Record::Cursors { conversation, local: progress.local, confirmed },
@@ -47,7 +52,9 @@ impl StoredState {
     }
 
     fn adopt_outbox(&self) -> Vec<Record> {
-        // While a conversation's numbering is unknown, its first message is sent without a number.
+        // A message may have been sent if it has an order number. But while a conversation's
+        // numbering is unknown, its first message is sent without a number, so that message may
+        // have been sent too.
         let unnumbered = self.conversations.iter().filter(|progress| progress.next_order.is_none());
         let mut unnumbered: BTreeSet<_> =
             unnumbered.map(|progress| progress.conversation).collect();
@@ -55,7 +62,8 @@ impl StoredState {
         for send in &self.outbox {
             let ticket = send.ticket;
             let may_be_sent = unnumbered.remove(&send.conversation) || send.request.order.is_some();
-            // Repeating an edit or a reaction changes nothing.
+            // An edit or a reaction stays in the outbox even if it may have been sent, because
+            // repeating it changes nothing.
             if may_be_sent && send.relation().is_none() {
                 records.push(Record::Refused { ticket, problem: Box::new(unknown_outcome()) });
             } else {

@@ -37,7 +37,8 @@ pub(super) trait MessageTable {
     /// any.
     fn clear_rows(&mut self, last: CanonicalId) -> Result<bool, Self::Error>;
 
-    /// Keeps a change to the missing message `id`, if its conversation has a message in the outbox.
+    /// Keeps a change whose message `id` is not stored yet, provided that its conversation has a
+    /// message in the outbox.
     fn keep_early_change(
         &mut self,
         id: CanonicalId,
@@ -45,7 +46,8 @@ pub(super) trait MessageTable {
     ) -> Result<(), Self::Error>;
 }
 
-/// Returns the mark that a message gets when it reaches its current state.
+/// Returns the backup mark that a message starts with in its current state, such as `Due` once it
+/// is decrypted. Returns `None` if the backup has nothing to do for it.
 pub(crate) fn initial_mark(message: &frames::Message) -> Option<KeyBackupMark> {
     match EncryptionStatus::of(message) {
         _ if is_deleted(message) || relations::is_erased(message) => Some(KeyBackupMark::Deleted),
@@ -81,7 +83,8 @@ pub(super) fn write<T: MessageTable>(
     table.put(id, new)?;
     match after {
         _ if before == after => return Ok(()),
-        // A message that was never encrypted here has no entry that this device knows of.
+        // This device never stored the message as encrypted, so it knows of no backup entry to
+        // delete.
         Some(KeyBackupMark::Deleted) if before.is_none() => {}
         Some(KeyBackupMark::Deleted) => mark_deleted(table, id)?,
         _ => table.set_row(id, after.map(|mark| (mark, target_seq)))?,
@@ -101,7 +104,8 @@ pub(super) fn apply_change<T: MessageTable>(
         return write(table, id, Some(&old), new);
     }
     if let Some(Kind::Deleted(_)) = change.kind.as_ref().and_then(|what| what.kind.as_ref()) {
-        // Another device may have uploaded the message.
+        // This device does not have the deleted message. Mark its backup entry for deletion anyway,
+        // because another device may have uploaded the message.
         mark_deleted(table, id)?;
         erase_relations(table, id.seq, id)?;
     }
@@ -117,7 +121,8 @@ pub(super) fn expire<T: MessageTable>(table: &mut T, last: CanonicalId) -> Resul
     Ok(())
 }
 
-/// Fills a stored message that cannot be decrypted from its backup entry, if they match.
+/// Fills in a stored message that cannot be decrypted from its backup entry, provided that the
+/// entry matches the message.
 pub(super) fn restore<T: MessageTable>(
     table: &mut T,
     id: CanonicalId,
@@ -139,7 +144,8 @@ fn mark_deleted<T: MessageTable>(table: &mut T, id: CanonicalId) -> Result<(), T
     table.set_row(id, Some((KeyBackupMark::Deleted, None)))
 }
 
-/// Drops the plaintext of the relations to the messages from `first` to `last`.
+/// Drops the plaintext of the edits and reactions whose targets are the messages from `first` to
+/// `last`.
 fn erase_relations<T: MessageTable>(
     table: &mut T,
     first: Seq,

@@ -36,7 +36,7 @@ struct MemoryState {
     rows: BTreeMap<CanonicalId, (KeyBackupMark, Option<Seq>)>,
     /// The number of the last change applied in each conversation.
     last_change: BTreeMap<ConversationId, u64>,
-    /// Changes whose message is not stored, and may be one in the outbox.
+    /// Changes whose message is not stored. That message may still be in the outbox.
     early_changes: BTreeMap<ConversationId, Vec<frames::Change>>,
     secrets: BTreeMap<(Option<ConversationId>, Vec<u8>), Vec<u8>>,
     values: BTreeMap<String, Vec<u8>>,
@@ -432,7 +432,7 @@ impl MessageTable for MemoryState {
         last: Seq,
     ) -> Result<Vec<frames::Message>, Infallible> {
         let id = |seq| CanonicalId { conversation, seq };
-        // A relation follows its target.
+        // A relation has a higher seq than its target, so the scan can start at `first`.
         let rows = self.rows.range(id(first)..=id(Seq(u64::MAX)));
         let rows = rows.filter(|(_, row)| row.1.is_some_and(|seq| (first..=last).contains(&seq)));
         let found = rows.filter_map(|(id, _)| self.messages.get(&(conversation, id.seq.0)));

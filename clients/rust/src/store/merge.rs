@@ -9,8 +9,10 @@ use proto::frames::{self, MessageState, change_kind::Kind};
 use super::{OutboxMessage, StoreOwner};
 use crate::{EncryptionStatus, SendReceipt};
 
-/// Builds the history entry for an acknowledged outbox message. Its chain value stays empty until a
-/// node delivers the message. Those of `early_changes` that name it are applied in order.
+/// Builds the history entry for an acknowledged outbox message.
+///
+/// `early_changes` arrived before the acknowledgement, and those that target the message are
+/// applied in order. The entry's chain value stays empty until a node delivers the message.
 pub(super) fn sent_message(
     owner: &StoreOwner,
     send: OutboxMessage,
@@ -45,7 +47,8 @@ pub(super) fn sent_message(
         salt: bytes::Bytes::new(),
     };
     for change in early_changes {
-        // A change that is older than the message is from before a restore of the cluster.
+        // Skip a change that is older than the message. It dates from before a restore of the
+        // cluster, when another message had this seq.
         if target_seq(change) == Some(message.seq) && change.at_ms >= message.at_ms {
             apply_change(&mut message, change);
         }
@@ -63,13 +66,16 @@ pub(super) fn merge_copies(
         _ => stored.message_id == received.message_id && stored.device == received.device,
     };
     if encryption_status::is_notice(&stored) {
-        // Without a chain value, a conflict is the only sign that a restore has lost the handshake.
+        // A stored notice (a handshake that the user must see) is kept even if the received copy
+        // differs. The exception is a notice without a chain value, which the history check cannot
+        // compare with the cluster. Reporting the conflict is then the only way to detect that a
+        // restore has lost the handshake.
         return (same || !stored.chain.is_empty()).then(|| keep_notice(stored, received, same));
     }
     if encryption_status::is_notice(received) {
         return Some(keep_notice(received.clone(), &stored, same));
     }
-    // A copy without a chain value comes from the outbox, and never replaces a node's.
+    // A copy without a chain value comes from the outbox, and never replaces a copy from a node.
     let is_stale = (received.chain.is_empty() && !stored.chain.is_empty())
         || version_key(received) < version_key(&stored);
     let (mut newer, older) = match (same, is_stale) {
@@ -92,7 +98,10 @@ pub(super) fn merge_copies(
     Some(newer)
 }
 
-/// Returns `notice`, which takes nothing from another copy but a chain value that it lacks.
+/// Merges a notice with another copy of the message at its seq, keeping the notice's content.
+///
+/// The only thing taken from `other` is the chain value, and only if `notice` lacks one and both
+/// are the `same` message.
 fn keep_notice(
     mut notice: frames::Message,
     other: &frames::Message,
@@ -105,8 +114,8 @@ fn keep_notice(
     notice
 }
 
-/// Returns a key that increases as a message is updated. A copy from a lagging replica or an old
-/// page compares lower.
+/// Returns a key for comparing two copies of a message, which increases with each update. A copy
+/// from a lagging replica or an old history page has a lower key.
 fn version_key(message: &frames::Message) -> (bool, u32, u64) {
     let Some(state) = &message.state else { return (false, 0, 0) };
     let last = state.reactions.iter().map(|reaction| reaction.change).max().unwrap_or(0);
@@ -146,8 +155,8 @@ pub(crate) fn apply_change(message: &mut frames::Message, change: &frames::Chang
         Kind::Edited(edited) => {
             state.edits += u32::from(state.edited_at_ms < change.at_ms);
             state.edited_at_ms = change.at_ms;
-            // The text is missing if the message has since been deleted. A later change reports
-            // that.
+            // The edit has no text if the message was deleted afterwards. A later change reports
+            // the deletion.
             if let (Some(text), Some(body)) = (&edited.text, &mut message.body) {
                 body.text.clone_from(text);
                 let metadata = edited.metadata.clone().unwrap_or_default();

@@ -7,8 +7,10 @@ use e2ee::{KeysError, Secret, SecretSource};
 
 use super::{Store, StoreError};
 
-/// A handle to the client's store. The task waits for each of its own calls to the store, and only
-/// the task calls the keyring, so nobody ever waits for the lock.
+/// A shared handle to the client's store.
+///
+/// The lock is never contended. Only the client's task calls the keyring, and the task waits for
+/// each of its own calls to the store to finish.
 #[derive(Clone)]
 pub(crate) struct SharedStore(Arc<Mutex<Box<dyn Store>>>);
 

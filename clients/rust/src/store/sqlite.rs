@@ -29,13 +29,16 @@ use super::{
 const APPLICATION_ID: u32 = 0x5379_6e64;
 /// Stored as `user_version`. It also covers the format of the stored MLS state.
 const SCHEMA_VERSION: u32 = 6;
-/// The schema of version 0.2. It has the same tables, and the keyring reads its secrets. But 0.2
-/// cannot read the secrets that are written now, so opening such a store raises its version.
+/// The schema version that client version 0.2 wrote.
+///
+/// It has the same tables, and the keyring can read its secrets. But version 0.2 cannot read the
+/// secrets that are written now. Opening such a store therefore raises its schema version, so that
+/// version 0.2 refuses it afterwards.
 const PREVIOUS_SCHEMA_VERSION: u32 = 5;
 /// Messages written between checks of the size limit. Each check scans an index.
 const MESSAGES_PER_EVICTION_CHECK: u64 = 1000;
-/// How long a reader and the writer wait for each other. They do so only for a moment, while one of
-/// them sets up or removes the write-ahead log.
+/// How long a reading process and the writer may wait for each other. They only block each other
+/// briefly, while one of them sets up or removes the write-ahead log.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A [`Store`] in a SQLite file.
@@ -259,8 +262,8 @@ impl Store for SqliteStore {
             write::evict_oldest(&transaction, self.messages_max).map_err(store_error)?;
         }
         if mode == CommitMode::Durable {
-            // SQLite does not fsync an empty transaction, which would leave earlier commits
-            // unsynced.
+            // Make sure that the transaction writes something. SQLite does not fsync an empty
+            // transaction, which would leave earlier commits unsynced.
             write::increment_sync_counter(&transaction).map_err(store_error)?;
         }
         transaction.commit().map_err(store_error)?;
@@ -348,10 +351,12 @@ impl Store for SqliteStore {
     }
 }
 
-/// Takes the writer's lock of the store at `path`. The lock is an empty database with an open
-/// transaction, because SQLite's locks work on every system on which the store does.
+/// Takes the lock that lets only one client write to the store at `path`.
+///
+/// The lock is an open transaction on a second, empty database. SQLite's own locking is used
+/// because it works on every system on which the store works.
 fn lock_writer(path: &Path) -> Result<Connection, StoreError> {
-    // Two names of one file must lead to one lock.
+    // Canonicalize the path, so that two paths to the same file use the same lock.
     let mut name = path.canonicalize().unwrap_or_else(|_| path.to_owned()).into_os_string();
     name.push("-lock");
     let lock = Connection::open(name).map_err(store_error)?;

@@ -224,9 +224,12 @@ fn sent_messages_get_the_changes_that_overtook_their_acknowledgements() {
                 &[queued(1, "a"), queued(2, "b"), deletion(1, 2), deletion(2, 3)],
             );
             commit_durably(store, &[sent(1, "a"), sent(2, "b")]);
-            // Nothing is kept once the outbox is empty, nor while it is.
+            // An early change is one that arrives before its message's acknowledgement. Such
+            // changes are dropped when the outbox becomes empty, and none are kept while it is
+            // empty.
             commit_durably(store, &[deletion(3, 3), queued(3, "c"), sent(3, "c")]);
-            // This message is newer than the deletion, so the cluster has reused the seq.
+            // This message is newer than the deletion at its seq. The cluster must have reused the
+            // seq, so the deletion does not apply.
             commit_durably(store, &[queued(200, "d"), deletion(4, 200), sent(200, "d")]);
             let text = |message: frames::Message| message.body.expect("a body").text;
             let texts: Vec<_> = history(store).messages.into_iter().map(text).collect();
@@ -532,8 +535,10 @@ mod file {
         assert_eq!(std::fs::read(&text).expect("readable").len(), 2200);
     }
 
-    /// The stores in `cli/tests/frozen_formats` have no row of `early_change`, so it is frozen here.
-    /// Never change its bytes: if this fails, the code needs a migration.
+    /// The stores in `cli/tests/frozen_formats` have no row in the table `early_change`, so this
+    /// test freezes that table's format.
+    ///
+    /// Never change the bytes in this test. If it fails, the code needs a migration.
     #[test]
     fn early_change_of_version_0_1_is_applied() {
         let dir = tempfile::tempdir().expect("temporary directory is created");

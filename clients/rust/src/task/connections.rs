@@ -54,7 +54,8 @@ impl ConnectionPool {
         }
     }
 
-    /// Returns the connections that have moved data since their last frame and since the last call.
+    /// Returns the connections that have sent or received data since both their last complete frame
+    /// and the previous call.
     pub(super) fn take_progress(&mut self) -> impl Iterator<Item = ConnectionId> {
         self.connections.iter_mut().filter_map(|conn| {
             let before = std::mem::replace(&mut conn.activity, conn.reader.activity());

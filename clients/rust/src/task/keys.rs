@@ -1,5 +1,7 @@
-//! The MLS part of the client task. Runs key requests over REST, and restores from the store the
-//! plaintext of messages that were decrypted earlier, since a message can be decrypted only once.
+//! The MLS part of the client task: runs key requests over REST, and fills in the plaintext of
+//! messages that were decrypted earlier.
+//!
+//! That plaintext comes from the store, because a message can be decrypted only once.
 
 use std::sync::Arc;
 
@@ -20,7 +22,8 @@ use crate::{
     ClientEvent, Credentials, EncryptError, IdentityError, UnreadableReason, relations, timeline,
 };
 
-/// The conversations that a review visits between two looks at the task's other inputs.
+/// How many conversations the keyring's review (a pass over all stored conversations) visits before
+/// the task checks its other inputs again.
 const REVIEW_STEPS_MAX: usize = 4;
 
 /// An encryption-related request from the application.
@@ -41,7 +44,8 @@ pub(crate) enum KeysCommand {
         conversation: ConversationId,
         reply: oneshot::Sender<Result<(), EncryptError>>,
     },
-    /// Withdraws a request for encryption that the cluster has refused, now that its caller knows.
+    /// Withdraws a request for encryption that the cluster has refused. Sent once the caller of
+    /// `encrypt` is about to get the refusal.
     AcceptRefusal(ConversationId),
     /// Reports whether a conversation is encrypted, if that is known.
     IsEncrypted {
@@ -59,7 +63,8 @@ pub(crate) enum KeysCommand {
     Commit { records: Vec<Record>, events: Vec<ClientEvent>, durable: oneshot::Sender<()> },
 }
 
-/// An operation on the device's keys, if it has any. The closure returns the caller's reply.
+/// An operation on the device's keys, if it has any. The closure returns a second closure, which
+/// sends the result to the caller.
 pub(crate) struct KeysAccess(pub(crate) AccessFn);
 
 type PublishWaiter = oneshot::Sender<Result<(), IdentityError>>;
@@ -84,8 +89,11 @@ pub(super) struct KeyRequestSet {
     pub(super) rest: Option<Arc<RestClient>>,
     in_flight: FuturesUnordered<BoxFuture<'static, KeyReply>>,
     publish_waiters: Vec<PublishWaiter>,
-    /// What the keys have answered in this iteration. If a secret could not be read, they may have
-    /// called an encrypted conversation unencrypted, and that shows only at the iteration's end.
+    /// Replies to callers that contain results from the keyring. They are held back until the end
+    /// of this loop iteration.
+    ///
+    /// If a secret could not be read, the keyring may have reported an encrypted conversation as
+    /// unencrypted. Such a failure is only detected at the end of the iteration.
     replies: Vec<ReplyFn>,
 }
 
@@ -124,7 +132,8 @@ impl ClientTask {
         let KeyReply { request_id, response } = reply;
         let now = self.now();
         if matches!(response, KeyResponse::Devices(_)) {
-            // The device may get an identity, or find a verification outdated.
+            // Wake the key backup, because the response may give this device an identity or show
+            // that a verification is outdated.
             self.store_writer.backup.wake();
         }
         self.core.on_key_response(now, request_id, response);
@@ -214,8 +223,10 @@ impl ClientTask {
         has_dropped
     }
 
-    /// Completes the events that are about to go to the application: restores the stored plaintext
-    /// of messages that were not decrypted, and adds the changes that edits and reactions make.
+    /// Prepares the events that are about to go to the application.
+    ///
+    /// Messages that were not decrypted get their plaintext from the store, and a change event is
+    /// added for each encrypted edit or reaction.
     pub(super) async fn restore_decrypted_events(&mut self) {
         let mut stored = Vec::new();
         for id in self.core.take_undecrypted() {
@@ -233,8 +244,8 @@ impl ClientTask {
         }
     }
 
-    /// Replaces the ciphertext in a page of history with the stored bodies, where there are any, and
-    /// applies the stored edits and reactions.
+    /// Replaces the ciphertext in a page of history with the decrypted bodies from the store, where
+    /// the store has them. Then applies the stored edits and reactions.
     pub(super) async fn restore_decrypted_page(&mut self, messages: &mut [frames::Message]) {
         let (Some(first), Some(last)) = (messages.first(), messages.last()) else { return };
         let Ok(conversation) = ConversationId::from_bytes(&first.conversation) else { return };

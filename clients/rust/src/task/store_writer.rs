@@ -38,7 +38,7 @@ pub(super) struct StoreWriter {
     store: Option<SharedStore>,
     /// Records of what was received from nodes in this iteration.
     received: Vec<Record>,
-    /// Whether there are commits that no durable commit has followed yet.
+    /// Whether any commit has been made since the last durable commit.
     has_unsynced_commits: bool,
     queries: Vec<StoreQuery>,
     /// Callers that wait for their message to become durable.
@@ -56,14 +56,17 @@ impl StoreWriter {
         StoreWriter { store, commits: Some(commits), ..StoreWriter::default() }
     }
 
-    /// Announces the conversations that `records` change. A listener's next read of the store is
-    /// queued behind their commit, so it can be told before that.
+    /// Notifies listeners of the conversations that `records` change.
+    ///
+    /// This can happen before the records are committed, because a listener's next read of the
+    /// store is queued behind that commit.
     fn announce(&self, records: &[Record]) {
         let Some(commits) = self.commits.as_ref().filter(|it| it.receiver_count() > 0) else {
             return;
         };
         let changed = records.iter().filter_map(|record| match record {
-            // These name only a ticket, so any conversation may have changed.
+            // These records name a ticket but no conversation, so any conversation may have
+            // changed.
             Record::Refused { .. } | Record::RefusalDismissed { .. } => Some(None),
             other => other.conversation().map(Some),
         });
@@ -73,8 +76,8 @@ impl StoreWriter {
         }
     }
 
-    /// Buffers the messages, changes and channel heads in a frame. They are valid even if the
-    /// connection then fails, and storing them twice is harmless.
+    /// Buffers the messages, changes and channel heads in a frame, to be written to the store. They
+    /// stay valid even if the connection fails afterwards, and storing them twice is harmless.
     pub(super) fn record_frame(&mut self, frame: &ServerFrame) {
         if self.store.is_none() {
             return;
@@ -131,7 +134,8 @@ impl StoreWriter {
         self.durability_waiters.push(waiter);
     }
 
-    /// Drops what this iteration has buffered. Its callers see their channels close.
+    /// Drops the records, queries and waiters that this iteration has buffered. The callers that
+    /// wait for them see their channels close.
     pub(super) fn discard(&mut self) {
         self.received.clear();
         self.queries.clear();
@@ -147,7 +151,8 @@ impl StoreWriter {
         if self.store.is_none() {
             return Ok(Vec::new());
         }
-        // Received records go first, because the core's records may reset their conversation.
+        // Write the received records first. The core's records may reset a conversation, and the
+        // reset must also delete what was just received for it.
         let mut records = std::mem::take(&mut self.received);
         records.extend(batch.records);
         self.backup.on_records(&records);
@@ -184,8 +189,8 @@ impl StoreWriter {
         self.run_blocking(move |store| timeline::message(store, id)).await.ok()?
     }
 
-    /// Removes the messages that `user` can read from the unreadable range of a confirmation. If the
-    /// store cannot be read, the whole range remains.
+    /// Narrows the unreadable range of a confirmation, by removing the messages that `user` can
+    /// read on this device. If the store cannot be read, the whole range remains.
     pub(super) async fn narrow_unreadable(&mut self, user: UserId, confirm: &mut frames::Confirm) {
         let Ok(conversation) = ConversationId::from_bytes(&confirm.conversation) else { return };
         let Some(range) = confirm.unreadable.first() else { return };

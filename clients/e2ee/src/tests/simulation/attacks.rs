@@ -1,4 +1,5 @@
-//! Harness actions of a malicious member or node, and notification of a member's removal.
+//! Test harness methods that act as a malicious member or node, and one that notifies a device of a
+//! member's removal.
 
 use openmls::prelude::{MlsMessageBodyIn, OpenMlsProvider as _, ProtocolVersion};
 use proto::mls::MessageKind;
@@ -22,8 +23,8 @@ impl Simulation {
             .to_vec()
     }
 
-    /// Makes device `attacker` commit an Add for a key package that was never published, whatever
-    /// its age.
+    /// Makes device `attacker` commit an Add for a key package of `impostor` that was never
+    /// published. The package's age is not checked.
     pub(crate) fn commit_unpublished_device(&mut self, attacker: usize, impostor: usize) {
         let package = self.package_of(impostor);
         let Keyring { device, groups, unsent_handshakes: unsent, .. } =

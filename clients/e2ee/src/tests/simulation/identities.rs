@@ -24,7 +24,7 @@ impl Simulation {
         true
     }
 
-    /// Lets `seconds` pass, and returns those in which the device looks a user up.
+    /// Lets `seconds` pass, and returns the seconds at which the device looks up a user.
     pub(crate) fn lookup_times(&mut self, index: usize, seconds: u64) -> Vec<u64> {
         let mut times = Vec::new();
         for second in 1..=seconds {
@@ -36,7 +36,8 @@ impl Simulation {
         times
     }
 
-    /// Runs the devices, and again after the longest interval between lookups.
+    /// Runs the devices until they are idle, advances the clock by the longest interval between
+    /// lookups, and runs them again.
     pub(crate) fn settle(&mut self) {
         self.run_until_idle();
         self.now += Duration::from_secs(60);
@@ -116,7 +117,7 @@ impl Simulation {
         self.devices[index].keys.trust().warnings().iter().map(|it| it.user.to_string()).collect()
     }
 
-    /// Returns what the node lists, for a test to change.
+    /// Returns the key packages that the node lists, so that a test can change them.
     pub(crate) fn listed_packages(&mut self) -> &mut BTreeMap<DeviceIdentity, Vec<u8>> {
         &mut self.packages
     }
@@ -126,13 +127,15 @@ impl Simulation {
         CrossSigning::decode(extension.expect("present").as_slice()).expect("valid")
     }
 
-    /// Makes the device publish any bytes in its extension.
+    /// Makes the device publish a key package whose cross-signing extension contains the arbitrary
+    /// bytes `content`.
     pub(crate) fn publish_extension(&mut self, index: usize, content: Vec<u8>) {
         self.with_keys(index, |keys, _| keys.device.set_cross_signing(content)).expect("created");
         assert!(self.serve_request(index));
     }
 
-    /// Makes the node serve the device although it has no session, and its user as a member.
+    /// Makes the node serve the device although it has no session, and treat the device's user as a
+    /// member.
     pub(crate) fn admit(&mut self, index: usize) {
         self.devices[index].is_signed_out = false;
         self.members.insert(self.devices[index].identity.user.clone());
@@ -158,7 +161,8 @@ impl Simulation {
         assert!(self.send_next(index));
     }
 
-    /// Appends a message of the device to the log, in whichever epoch the device is.
+    /// Appends a message from the device to the log. The message is encrypted in the device's own
+    /// epoch, even if that epoch is out of date.
     pub(crate) fn force_send(&mut self, index: usize, text: &str) {
         let id = format!("forced-{}", self.log.len());
         self.force_send_as(index, &id, text);

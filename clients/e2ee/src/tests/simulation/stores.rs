@@ -1,4 +1,4 @@
-//! Harness actions on what a device has stored, and on what it keeps in memory.
+//! Test harness methods that manipulate what a device has stored, and what it keeps in memory.
 
 use super::*;
 
@@ -27,7 +27,8 @@ impl Simulation {
         self.crash(index);
     }
 
-    /// Makes the device use so many unencrypted conversations that it drops this one from memory.
+    /// Makes the device evict the simulated conversation from memory, by using many other,
+    /// unencrypted conversations.
     pub(crate) fn evict(&mut self, index: usize) {
         self.run_until_idle();
         for number in 0..40 {

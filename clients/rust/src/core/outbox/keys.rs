@@ -23,7 +23,8 @@ impl Outbox {
         assert!(previous.is_none(), "tickets are unique");
         let queue = self.queues.entry(conversation).or_default();
         queue.sends.push_front(PendingSend::new(ticket, request));
-        // The messages behind it were numbered without it.
+        // The messages behind the handshake got their order numbers before it was inserted, so they
+        // must be numbered again.
         queue.invalidate_numbering();
         self.mark_dirty(conversation);
     }

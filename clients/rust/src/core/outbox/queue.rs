@@ -26,14 +26,16 @@ pub(super) struct PendingSend {
     pub(super) attempts: u32,
     /// The number of attempts that may have been stored.
     pub(super) unresolved: u32,
-    /// When the outcome of an attempt was last lost.
+    /// When an attempt last ended without a known outcome, for example because its connection was
+    /// lost.
     pub(super) lost_at: Option<Duration>,
     /// The error of the last attempt.
     pub(super) last_problem: Option<Problem>,
-    /// The caller has already received a timeout. The message only remains to keep later ones in
-    /// order.
+    /// Whether the caller has already received a timeout error. The message then stays in the queue
+    /// only so that later messages cannot overtake it.
     pub(super) timed_out: bool,
-    /// The generation of the queue's numbering that its order number belongs to.
+    /// The value of the queue's `generation` when this message's order number was assigned. If the
+    /// queue's generation has increased since, the number is no longer valid.
     generation: u64,
     /// The order number that was last passed to the store.
     persisted_order: Option<OrderNumber>,
@@ -45,7 +47,8 @@ pub(super) enum SendState {
     Ready,
     /// Written to the active connection and not answered yet.
     InFlight,
-    /// Refused because an earlier message is missing. Written again after that one.
+    /// Refused because the cluster has not stored an earlier message yet. This message is written
+    /// again after the earlier one.
     Blocked,
 }
 
@@ -74,7 +77,8 @@ impl PendingSend {
     }
 }
 
-/// Whether a refusal depends on state that can change back, or on which node was asked.
+/// Whether another attempt of the same message could succeed despite this refusal. That is so if
+/// the refusal depends on state that can change, or on which node was asked.
 fn is_reversible(code: ProblemCode) -> bool {
     matches!(
         code,
@@ -110,12 +114,12 @@ pub(super) struct SendQueue {
     /// The highest order number that is known to be stored. Responses can arrive in any order, so
     /// numbering continues above it.
     highest_order: u64,
-    /// This device's last stored message, as far as is known. A wrong guess is refused, and the
-    /// refusal corrects it.
+    /// The fingerprint of this device's last stored message, as far as the queue knows. If it is
+    /// wrong, the cluster refuses the next send, and the refusal supplies the right value.
     last_stored: Fingerprint,
     /// Incremented whenever the numbering is invalidated.
     generation: u64,
-    /// The end of the backoff. Nothing is written before.
+    /// The end of the backoff. No message is written before this time.
     pub(super) retry_at: Option<Duration>,
     /// `next_order` and `highest_order` as last passed to the store.
     persisted: (Option<u64>, u64),
@@ -157,13 +161,14 @@ impl SendQueue {
             self.persisted = (next, highest_order);
             records.push(Record::OrderCounter { conversation, next, highest: highest_order });
         }
-        // A number from an earlier generation is never written again, regardless of its attempt's
-        // outcome.
+        // An order number from an earlier generation is never sent again, whatever happened to the
+        // attempt that used it. So such a message is stored without a number.
         let generation = self.generation;
         let current_order =
             |send: &PendingSend| send.request.order.filter(|_| send.generation == generation);
         let changed = |send: &&mut PendingSend| send.persisted_order != current_order(send);
-        // Clear the old numbers first, so that no two messages share one in between.
+        // Clear the old numbers before assigning new ones, so that the store never has two messages
+        // with the same number.
         for send in
             self.sends.iter_mut().filter(changed).filter(|send| send.persisted_order.is_some())
         {
@@ -197,15 +202,16 @@ impl SendQueue {
         for index in 0..self.sends.len().min(PIPELINE_MAX) {
             let send = &mut self.sends[index];
             match send.state {
-                // It was numbered in an earlier generation, so later messages wait for its
-                // response.
+                // This message was numbered in an earlier generation, so later messages must wait
+                // for its response.
                 SendState::InFlight if send.generation != generation => return None,
                 SendState::InFlight => {}
                 SendState::Blocked => return None,
                 SendState::Ready if !can_send && !is_handshake(send.ticket) => return None,
                 SendState::Ready => {
                     if send.generation != generation {
-                        // Its number, if any, is from an earlier generation.
+                        // Any order number that the message has is from an earlier generation, and
+                        // is no longer valid.
                         send.request.order = None;
                     }
                     send.generation = generation;
@@ -238,18 +244,20 @@ impl SendQueue {
         let before = &self.sends[before].request;
         let request = &self.sends[index].request;
         match (before.order, request.order) {
-            // The messages in between were acknowledged first.
+            // The order numbers are not consecutive: the messages in between have already been
+            // acknowledged and have left the queue.
             (Some(before), Some(order)) if before.next() < order => self.last_stored,
             _ => Fingerprint::from_id(&before.message_id),
         }
     }
 
-    /// Handles a refusal because the device's last stored message is `last`, not the named
-    /// predecessor.
+    /// Handles a refusal which says that the device's last stored message is `last`, and not the
+    /// predecessor that the attempt named.
     pub(super) fn on_wrong_predecessor(&mut self, ticket: Ticket, last: Fingerprint) {
         self.last_stored = last;
         match self.sends.front_mut().filter(|head| head.ticket == ticket) {
-            // Its order number, if it has one, was right: that is checked first.
+            // Retry the first message without invalidating the numbering. Its order number, if it
+            // has one, was right, because the cluster checks the number before the predecessor.
             Some(head) => head.state = SendState::Ready,
             None => self.on_out_of_order(ticket),
         }
@@ -265,8 +273,10 @@ impl SendQueue {
         }
     }
 
-    /// Unblocks the first message. Nothing precedes it, so if it was refused as out of order, the
-    /// numbering is wrong.
+    /// If the first message in the queue is blocked, unblocks it and invalidates the numbering.
+    ///
+    /// It was refused as out of order although no queued message precedes it, so its order number
+    /// must be wrong.
     fn unblock_head(&mut self) {
         if self.sends.front().is_some_and(|send| send.state == SendState::Blocked) {
             self.sends[0].state = SendState::Ready;
@@ -274,9 +284,11 @@ impl SendQueue {
         }
     }
 
-    /// Invalidates the numbering if the first message has no number but the second has one. That
-    /// happens when a late response to a later message establishes the numbering. Any number for
-    /// the first message would be too high, so it must be deduplicated by id.
+    /// Invalidates the numbering if the first message has no order number but the second has one.
+    ///
+    /// That happens when a late response to a later message establishes the numbering. Any number
+    /// assigned to the first message now would be too high, so it must be sent without one and
+    /// deduplicated by id.
     fn check_unnumbered_head(&mut self) {
         let (Some(head), Some(second)) = (self.sends.front(), self.sends.get(1)) else { return };
         let is_numbered =
@@ -296,7 +308,7 @@ impl SendQueue {
         }
     }
 
-    /// Handles a refusal because an earlier message is missing.
+    /// Handles the refusal of a message because the cluster has not stored an earlier message yet.
     pub(super) fn on_out_of_order(&mut self, ticket: Ticket) {
         let index = self.position(ticket).expect("the message is in the queue");
         let generation = self.generation;
@@ -327,8 +339,11 @@ impl SendQueue {
         }
     }
 
-    /// Whether all errors so far are specific to the node (it reached no leader, or lost the
-    /// outcome), so that another node can be tried at once.
+    /// Whether all errors so far are specific to the current node, so that another node can be
+    /// tried at once.
+    ///
+    /// These are the errors of a node that could not reach a leader, or that did not learn the
+    /// outcome of the write.
     pub(super) fn has_only_node_errors(&self) -> bool {
         let mut problems = self.sends.iter().filter_map(|send| send.last_problem.as_ref());
         problems.all(|problem| {
@@ -351,17 +366,19 @@ impl SendQueue {
         }
     }
 
-    /// Removes a stored message. Its order number establishes the numbering.
+    /// Removes a message that the cluster has stored. The order number in the response tells the
+    /// queue which number comes next.
     pub(super) fn on_stored(&mut self, ticket: Ticket, stored: &Stored) -> PendingSend {
         let send = self.remove(ticket);
         let order = stored.order;
         if self.next_order.is_none() && send.request.order.is_none() && !stored.duplicate {
-            // The cluster has just assigned this number, so it is the latest, even if a lost
-            // history had a higher one.
+            // The cluster has just assigned this number, so it is the device's latest. Use it even
+            // if a higher one was seen before, since that one belongs to history that the cluster
+            // has lost.
             self.highest_order = order;
         }
-        // Responses from an earlier generation and to duplicates can carry lower numbers than those
-        // seen before, so keep the maximum.
+        // A response can carry a lower number than those seen before, if it is for a duplicate or
+        // for a message from an earlier generation. So keep the maximum.
         self.highest_order = self.highest_order.max(order);
         if order == self.highest_order {
             self.last_stored = Fingerprint::from_id(&send.request.message_id);

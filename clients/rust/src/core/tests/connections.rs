@@ -524,7 +524,8 @@ fn session_survives_a_connection_that_outlives_several_tokens() {
         harness.core.on_token_refreshed(harness.now, Ok(refreshed));
         harness.drain_actions();
     }
-    // The machine sleeps for a day. No node has ever seen the last token.
+    // Simulate a machine that sleeps for a day, so that its latest token expires before any node
+    // has seen it.
     harness.disconnect(conn);
     let (id, _) = harness.dialled.pop_front().expect("dialled again");
     harness.core.on_dialled(harness.now, id);

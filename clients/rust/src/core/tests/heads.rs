@@ -1,4 +1,5 @@
-//! Tests of a client that asks for heads in place of a long backlog.
+//! Tests of a client that asks nodes to send only a conversation's latest seq (its head) instead of
+//! a long backlog of messages.
 
 use chat::Seq;
 
@@ -21,7 +22,8 @@ fn head(last_seq: u64) -> ServerFrame {
     ServerFrame::Heads(frames::Heads { heads: vec![frames::Head { conversation, last_seq }] })
 }
 
-/// Confirms `seq` and acknowledges what the client sends. Returns that as `(seq, read)`.
+/// Confirms `seq`, and acknowledges the confirmations that the client sends as a result. Returns
+/// each of them as `(seq, read)`.
 fn confirm(harness: &mut Harness, conn: ConnectionId, seq: u64, read: bool) -> Vec<(u64, bool)> {
     harness.core.confirm(harness.now, None, with_bob(), Confirmation { seq: Seq(seq), read });
     harness.advance(ms(60));

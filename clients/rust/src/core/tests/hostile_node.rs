@@ -1,4 +1,4 @@
-//! A node that sends arbitrary numbers, in any order.
+//! Tests of the core against a node that sends arbitrary numbers, in any order.
 
 use proptest::prelude::*;
 

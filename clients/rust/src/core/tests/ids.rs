@@ -1,4 +1,4 @@
-//! A node whose frames name one conversation and have the id of another.
+//! Tests of the core against a node whose frames name one conversation but carry the id of another.
 
 use super::*;
 

@@ -70,7 +70,8 @@ fn nothing_is_shown_or_stored_after_a_secret_could_not_be_read() {
     let own = e2ee::DeviceIdentity { user: alice().user, device: alice().device };
     let keys = e2ee::Keyring::restore(own, Vec::new(), Box::new(UnreadableSecrets));
     harness.core.install_keys(keys.expect("no conversation is read at the start"));
-    // Without its secrets, the keyring cannot know that this plaintext should have been encrypted.
+    // The keyring cannot read its secrets, so it cannot know that this plaintext message should
+    // have been encrypted.
     let messages = vec![frames::Message { body: Some(Default::default()), ..message(1) }];
     let frame = ServerFrame::Deliver(frames::Deliver { messages, catching_up: true });
     harness.core.on_frame(harness.now, conn, frame);

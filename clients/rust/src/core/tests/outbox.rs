@@ -115,7 +115,8 @@ fn permanent_refusal_does_not_fail_later_messages() {
     let sends = harness.take_sends(conn);
     harness.reply_problem(conn, &sends[0], ProblemCode::TooLarge);
     assert!(matches!(harness.sent[&tickets[0]], Err(SendError::Refused(_))));
-    // In any order of responses, the next message is retried without a number and is not overtaken.
+    // Whatever the order of the responses, the message after the refused one is retried without a
+    // number, and no later message overtakes it.
     harness.reply_problem(conn, &sends[2], ProblemCode::OutOfOrder);
     assert!(harness.take_sends(conn).is_empty());
     harness.reply_problem(conn, &sends[1], ProblemCode::OutOfOrder);
@@ -250,8 +251,8 @@ fn numbering_resumes_above_the_highest_stored_number() {
         harness.send(id);
     }
     let sends = harness.take_sends(conn);
-    // The first is stored but gets an error, and the second is acknowledged. The third is refused
-    // permanently, which invalidates the numbering.
+    // The first message is stored, but the client gets an error for it. The second is acknowledged.
+    // The third is refused permanently, which invalidates the numbering.
     harness.reply_problem(conn, &sends[0], ProblemCode::Overloaded);
     harness.reply_stored(conn, &sends[1], 3, 3);
     harness.reply_problem(conn, &sends[2], ProblemCode::TooLarge);
@@ -270,8 +271,8 @@ fn removed_sender_gets_receipts_for_messages_that_were_stored() {
     let (mut harness, conn) = with_numbering(3);
     let tickets = ["a", "b", "c", "d"].map(|id| harness.send(id));
     let sends = harness.take_sends(conn);
-    // All but the last are stored, and one is acknowledged. The refusal of the last invalidates the
-    // numbering.
+    // The cluster stores all messages but the last, and the client gets an acknowledgement for only
+    // one of them. The refusal of the last message invalidates the numbering.
     harness.reply_stored(conn, &sends[2], 4, 4);
     harness.reply_problem(conn, &sends[3], ProblemCode::NotAMember);
     harness.disconnect(conn);

@@ -421,7 +421,7 @@ impl<'a> Simulation<'a> {
         let Some((from, queue)) = queues.into_iter().nth(at % count) else { return };
         let (run, conn) = *from;
         let send = queue.pop_front().expect("not empty");
-        // Without a retry delay, only the client's own backoff applies.
+        // Set no retry delay in the problem, so that only the client's own backoff applies.
         let problem = |code| {
             let problem = proto::Problem::from_code(code);
             sent::Result::Problem(frames::Problem { retry_after_ms: 0, ..problem.into() })
@@ -443,7 +443,8 @@ impl<'a> Simulation<'a> {
             }
         };
         self.responses.push_back((run, conn, send, result));
-        // A message that arrived over another connection is delivered on this one like any other.
+        // If the send arrived over another connection than the active one, the node delivers the
+        // stored message on the active connection, like any other message.
         let elsewhere = run != self.run || self.active != Some(conn);
         if let (Some(active), true, [new]) =
             (self.active, elsewhere, &self.cluster.log[previous_len..])
@@ -679,9 +680,10 @@ fn permanent_refusal_is_committed_durably() {
     assert_eq!(sim.store.refusals().expect("the store is readable").len(), 1);
 }
 
-/// Builds a queue whose first message is unnumbered while the one behind it has a number, because a
-/// late response established the numbering. If the first message is retried, no valid number is
-/// left for it.
+/// Builds a queue whose first message has no order number while the second has one, because a late
+/// response established the numbering.
+///
+/// When the first message is retried, no number below the second message's is available for it.
 fn unnumbered_before_numbered() -> Simulation<'static> {
     let mut sim = memory_simulation();
     for _ in 0..5 {

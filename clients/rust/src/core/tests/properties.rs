@@ -11,7 +11,7 @@ use super::cluster::FakeCluster;
 use super::*;
 
 fn problem(code: ProblemCode) -> sent::Result {
-    // Without a retry delay, only the client's own backoff applies.
+    // Set no retry delay in the problem, so that only the client's own backoff applies.
     let problem = proto::Problem::from_code(code).with_retry_after(std::time::Duration::ZERO);
     sent::Result::Problem(problem.into())
 }
@@ -27,7 +27,8 @@ enum Step {
     Respond(usize),
     Disconnect,
     Welcome,
-    /// A new client without a store replaces this one, whose requests stay in flight.
+    /// A new client without a store replaces the current one. The old client's requests stay in
+    /// flight.
     Restart,
 }
 
@@ -59,8 +60,8 @@ fn step() -> impl Strategy<Value = Step> {
 struct Simulation {
     harness: Harness,
     cluster: FakeCluster,
-    /// Requests in flight, including those of closed connections: a node applies what it has
-    /// received.
+    /// Requests in flight. They include those of closed connections, because a node still applies a
+    /// request that it has received.
     requests: BTreeMap<(u32, ConnectionId), VecDeque<frames::Send>>,
     restarts: u32,
     responses: VecDeque<(ConnectionId, frames::Send, sent::Result)>,
@@ -235,7 +236,8 @@ proptest! {
     }
 }
 
-/// Generates deliveries: each is a first seq and a mask of the messages that arrive.
+/// Generates deliveries. Each is a starting seq, and a mask that says which of the messages from
+/// that seq on arrive.
 fn arrivals() -> impl Strategy<Value = Vec<(u64, Vec<bool>)>> {
     let run = (1..40_u64, proptest::collection::vec(proptest::bool::weighted(0.7), 1..12));
     proptest::collection::vec(run, 1..25)

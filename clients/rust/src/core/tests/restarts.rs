@@ -1,4 +1,5 @@
-//! Sends of an earlier run of the client that reach the cluster after a restart.
+//! Tests in which sends from an earlier run of the client reach the cluster after the client has
+//! restarted.
 
 use transport::connection::ATTEMPT_LIFETIME_MAX;
 
@@ -11,12 +12,14 @@ struct Scenario {
     harness: Harness,
     conn: ConnectionId,
     cluster: FakeCluster,
-    /// Strips predecessors from sends, which leaves only the order numbers.
+    /// Whether to remove the predecessor from each send, so that the cluster can only check the
+    /// order numbers.
     unfenced: bool,
 }
 
 impl Scenario {
-    /// `m0` is stored, so the client numbers and pipelines its sends.
+    /// Creates a scenario in which `m0` is already stored, so the client numbers and pipelines its
+    /// sends.
     fn new(unfenced: bool) -> Scenario {
         let (harness, conn) = Harness::connected(3);
         let mut scenario = Scenario { harness, conn, cluster: FakeCluster::default(), unfenced };
@@ -25,7 +28,7 @@ impl Scenario {
         scenario
     }
 
-    /// Sends these and returns the attempts, which have not arrived yet.
+    /// Sends messages with these ids, and returns the attempts without passing them to the cluster.
     fn delay(&mut self, ids: &[&str]) -> Vec<frames::Send> {
         for id in ids {
             self.harness.send(id);
@@ -64,7 +67,11 @@ impl Scenario {
     }
 }
 
-/// Four sends are abandoned by a restart. The first arrives in time, the third after `m5`.
+/// Returns the ids of the messages that the cluster stores when a client restarts with four sends
+/// in flight.
+///
+/// The first send reaches the cluster before the restart. The third reaches it after the new run's
+/// message `m5`.
 fn stored_after_a_restart(unfenced: bool) -> Vec<String> {
     let mut scenario = Scenario::new(unfenced);
     let old = scenario.delay(&["m1", "m2", "m3", "m4"]);
@@ -121,7 +128,8 @@ fn abandoned_sends_that_arrive_first_are_stored_first() {
     assert_eq!(scenario.cluster.stored, ["m0", "m1", "m2", "m3", "m4"]);
 }
 
-/// What a store holds when `m0` is stored and these attempts are unanswered.
+/// Returns what a client's store holds after `m0` was acknowledged and the attempts in `unanswered`
+/// got no response.
 fn store_with(unanswered: &[frames::Send]) -> StoredState {
     let to_stored = |send: &frames::Send| {
         let request = SendRequest::try_from(send.clone()).expect("a valid send");
@@ -161,7 +169,8 @@ fn with_a_store_a_refused_send_is_never_stored_after_a_later_one() {
     let mut scenario = Scenario::new(false);
     let old = scenario.delay(&["m1", "m2"]);
     scenario.restart(Some(store_with(&old)));
-    // The sender is removed for a while, and the node that holds the old attempts is paused.
+    // The sender is removed from the conversation for a while, so the retries are refused.
+    // Meanwhile, the node that received the old attempts is paused and has not forwarded them.
     let end = scenario.harness.now + ATTEMPT_LIFETIME_MAX + ms(5_000);
     while scenario.harness.now < end {
         for send in scenario.harness.take_sends(scenario.conn) {
@@ -185,7 +194,8 @@ fn only_the_first_send_after_a_restart_is_repeated() {
         scenario.harness.send(id);
     }
     assert_eq!(scenario.answer_all(), 4);
-    // Acknowledgements out of order do not make the client name a wrong predecessor.
+    // Even if acknowledgements arrive out of order, the client names the right predecessor in its
+    // next send.
     let sends = scenario.delay(&["m4", "m5"]);
     let results = [scenario.arrive(&sends[0]), scenario.arrive(&sends[1])];
     scenario.harness.reply(scenario.conn, &sends[1], results[1].clone());

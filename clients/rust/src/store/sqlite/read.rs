@@ -59,7 +59,8 @@ pub(super) fn nodes(connection: &Connection) -> Result<Vec<SocketAddr>, StoreErr
     })
 }
 
-/// `scope` is a conversation's id, or empty for the secrets of the device.
+/// Returns the secrets in `scope`, which is a conversation's id, or empty for the secrets of the
+/// device.
 pub(super) fn secrets(
     connection: &Connection,
     scope: &[u8],
@@ -84,7 +85,8 @@ pub(super) fn next_with_secrets(
     connection: &Connection,
     after: Option<ConversationId>,
 ) -> Result<Option<ConversationId>, StoreError> {
-    // The empty id, under which the device's secrets are stored, sorts first.
+    // The device's secrets are stored under the empty id, which sorts first. Starting after it
+    // therefore skips them.
     let after = after.as_ref().map_or(&[][..], |id| &id.as_bytes()[..]);
     let sql = "SELECT conversation FROM secret WHERE conversation > ?1
                ORDER BY conversation LIMIT 1";
@@ -95,7 +97,7 @@ pub(super) fn values(
     connection: &Connection,
     prefix: &str,
 ) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-    // Keys are ASCII, so none continues with a character above U+00FF.
+    // Keys are ASCII, so every key with this prefix sorts below the prefix followed by U+00FF.
     let sql = "SELECT name, value FROM named_value WHERE name >= ?1 AND name < ?1 || char(255)
                ORDER BY name";
     query_rows(connection, sql, [prefix], |row| {
@@ -229,7 +231,8 @@ pub(super) fn message(
     Ok(query_rows(connection, sql, row, |row| decode_message(row, 0))?.pop())
 }
 
-/// Returns the changes that have overtaken the acknowledgement of the message at `seq`, in order.
+/// Returns, in order, the changes to the message at `seq` that arrived before the message's
+/// acknowledgement.
 pub(super) fn early_changes(
     connection: &Connection,
     conversation: ConversationId,
@@ -261,7 +264,8 @@ pub(super) fn history(
     Ok(messages)
 }
 
-/// Converts a seq to SQLite's signed integer. No stored seq is larger.
+/// Converts a seq to SQLite's signed integer. A larger seq is clamped to `i64::MAX`, which no
+/// stored seq exceeds.
 pub(super) fn sql_seq(seq: Seq) -> i64 {
     i64::try_from(seq.0).unwrap_or(i64::MAX)
 }

@@ -1,9 +1,9 @@
 //! Lets a second process read one conversation while the application has the store open.
 //!
-//! A phone runs the code that shows a notification in a process of its own, with little memory. iOS
-//! also ends a suspended process that holds a lock in shared storage. So that process copies what it
-//! needs in one short read transaction, which does not block the writer, and closes the database
-//! before it does anything else.
+//! A phone runs the code that shows a notification in a separate process, with little memory. iOS
+//! also ends a suspended process that holds a lock in shared storage. So the notification process
+//! copies what it needs in one short read transaction, which does not block the writer. It then
+//! closes the database before it does anything else.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use rusqlite::{Connection, OpenFlags};
 use super::{BUSY_TIMEOUT, SCHEMA_VERSION, read, store_error};
 use crate::store::{StoreError, StoreOwner};
 
-/// What the store had of one conversation at one moment.
+/// A copy of one conversation's data in the store, taken at one point in time.
 #[derive(Clone)]
 pub(crate) struct ConversationSnapshot {
     conversation: ConversationId,
@@ -58,8 +58,10 @@ impl ConversationSnapshot {
         })
     }
 
-    /// Returns a copy of the device's keys that knows only this conversation. What it decrypts, the
-    /// application can still decrypt, since nothing of the copy is stored. It must never encrypt.
+    /// Returns a copy of the device's keys that knows only this conversation.
+    ///
+    /// Nothing from the copy is stored, so the application can still decrypt whatever the copy
+    /// decrypts. The copy must never be used to encrypt.
     pub(crate) fn keyring(&self) -> Result<Keyring, KeysError> {
         let own = DeviceIdentity { user: self.owner.user.clone(), device: self.owner.device };
         Keyring::restore(own, self.device_secrets.clone(), Box::new(self.clone()))
@@ -71,8 +73,11 @@ impl SecretSource for ConversationSnapshot {
         Ok(if conversation == self.conversation { self.secrets.clone() } else { Vec::new() })
     }
 
-    /// The marks of messages that were already shown are not copied, because there is one for each
-    /// message. A node can therefore repeat a notification, which it can do anyway.
+    /// Always returns false.
+    ///
+    /// The records of which messages were already shown are not copied, because there is one for
+    /// each message. A node can therefore make a notification appear twice, but it has other ways
+    /// to do that anyway.
     fn contains(&self, _: ConversationId, _: &[u8]) -> Result<bool, KeysError> {
         Ok(false)
     }

@@ -13,8 +13,8 @@ use crate::store::{
     StoreError, StoreOwner, merge,
 };
 
-/// Selects the conversations whose messages may be evicted: those without a decrypted message,
-/// which has the mark due (1) or uploaded (2).
+/// Selects the conversations whose messages may be evicted, which are those without a decrypted
+/// message. A decrypted message has the backup mark `Due` (1) or `Uploaded` (2).
 const EVICTABLE: &str = "SELECT conversation FROM lane WHERE NOT EXISTS
     (SELECT 1 FROM message_index INDEXED BY message_index_mark
      WHERE mark IN (1, 2) AND message_index.conversation = lane.conversation)";
@@ -74,7 +74,7 @@ pub(super) fn apply_record(
     match record {
         Record::Sent { ticket, receipt, epoch } => {
             let Some(send) = read::outbox_message(connection, *ticket)? else { return Ok(None) };
-            // First, because the trigger `outbox_deleted` may delete them.
+            // Read the early changes first, because the trigger `outbox_deleted` may delete them.
             let early = read::early_changes(connection, receipt.conversation, receipt.seq)?;
             execute(connection, "DELETE FROM outbox WHERE ticket = ?1", [ticket])
                 .map_err(store_error)?;
@@ -210,7 +210,8 @@ fn apply_progress_record(connection: &Connection, record: &Record) -> Result<()>
     }
 }
 
-/// Settles `mark`, unless the message got another mark while the request was in flight.
+/// Records that the key backup has handled `mark`, unless the message got another mark while the
+/// request was in flight.
 fn on_backup_synced(connection: &Connection, id: CanonicalId, mark: KeyBackupMark) -> Result<()> {
     let conversation = id.conversation.as_bytes();
     let seq = read::sql_seq(id.seq);

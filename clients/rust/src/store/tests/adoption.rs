@@ -30,7 +30,8 @@ fn new_login_keeps_the_history_and_the_secrets() {
             ],
         );
         let secrets = [secret(b"synod/device", b"fffffffffffffffe"), trust];
-        // The second adoption leaves the name of the device that made the secrets.
+        // Even after a second adoption, `synod/device` still names the device that made the
+        // secrets.
         for device in [3, 4] {
             let mut state = store.load(&login(device)).expect("it is the same user");
             state.secrets.sort();

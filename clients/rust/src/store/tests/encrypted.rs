@@ -55,7 +55,8 @@ fn restored(seq: u64, sender: &str, text: &str) -> Record {
     Record::Restored { id: id(seq), entry: Box::new(entry) }
 }
 
-/// Returns the text of each message that is displayed, with a `*` for each edit and its reactions.
+/// Returns the text of each message that is displayed, followed by one `*` for each edit and then
+/// by the message's reactions.
 fn displayed(store: &mut dyn Store, limit: usize) -> Vec<String> {
     let page =
         timeline::page(store, direct_with("ben"), None, limit).expect("read succeeds").fold(None);
