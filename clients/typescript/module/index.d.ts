@@ -1,8 +1,10 @@
-// Starts the encryption module (clients/wasm) in the way that the runtime allows. `#e2ee` resolves to
-// browser.js, node.js or none.js. They are published as they are, because an application's bundler
-// must see their `new URL(…, import.meta.url)` to copy the module's two files.
+// Starts the encryption module (clients/wasm) in the way that the runtime allows.
+//
+// `#e2ee` resolves to browser.js, node.js or none.js. These files are published unprocessed,
+// because an application's bundler must see the `new URL(…, import.meta.url)` expressions in them
+// to copy the module's two files.
 
-/** The way to a running host (clients/wasm/host.js). */
+/** A channel to a running host (clients/wasm/host.js). */
 export interface Port {
   post(request: unknown): void
   /** Sets whether the host keeps a Node.js process alive. */

@@ -1,13 +1,17 @@
-// Who is typing and which answers are being streamed. Both expire unless they are repeated.
+// Tracks who is typing and which answers are being streamed. Each entry expires unless its sender
+// keeps refreshing it.
 
 import type { ConversationId } from './ids.js'
 import type { PartialMessage } from './types.js'
 
 const TYPING_TTL_MS = 6_000
 const PARTIAL_TTL_MS = 30_000
-/** Entries of each kind. Beyond it the oldest one expires early. */
+/** The most entries of each kind. Above this limit, the oldest entry expires early. */
 const ENTRIES_MAX = 1_000
-/** The most streamed answers that a timeline has. One sender can start any number. */
+/**
+ * The maximum number of streamed answers that a timeline shows. A limit is needed because one
+ * sender can start any number of them.
+ */
 const TIMELINE_PARTIALS_MAX = 8
 
 interface Typist {
@@ -86,13 +90,19 @@ export class Activity {
       this.onTyping({ conversation, user, typing })
   }
 
-  /** An empty text withdraws the sender's own partial. */
+  /**
+   * Records the text so far of a streamed answer. An empty text removes the sender's partial
+   * message.
+   */
   setPartial(partial: PartialMessage): void {
     if (partial.text) this.#partials.set(partialKey(partial), partial)
     else this.#partials.delete(partialKey(partial))
   }
 
-  /** A stored message replaces its partial, and its sender has stopped typing. */
+  /**
+   * Handles a complete message: removes the partial message that it replaces, and its sender's
+   * typing indicator.
+   */
   onMessage(message: Omit<PartialMessage, 'text'>): void {
     this.#partials.delete(partialKey(message))
     this.setTyping(message.conversation, message.sender, false)

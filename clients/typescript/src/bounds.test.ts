@@ -1,4 +1,5 @@
-// Examples of the bounds on untrusted input. The fuzz targets in fuzz/ look for others.
+// Tests of the bounds on untrusted input, with hand-picked examples. The fuzz targets in fuzz/ look
+// for other cases.
 
 import { expect, test, vi } from 'vitest'
 import { fetchResponse, readJson } from './http.js'

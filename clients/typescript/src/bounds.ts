@@ -1,14 +1,18 @@
 // Bounds on what another user or a node sends (docs/guides/typescript-sdk.md, Untrusted input).
 //
-// The lengths and counts are those of chat/src/limits.rs, which the cluster cannot enforce inside an
-// encrypted message. A value beyond them is cut rather than refused: a message that fails its batch
-// would be delivered again forever, and hold up every conversation.
+// The lengths and counts are those of chat/src/limits.rs, which the cluster cannot enforce inside
+// an encrypted message. A value that exceeds them is truncated rather than refused. Refusing a
+// message would fail the whole batch that it arrived in, so the node would deliver that batch again
+// forever, and every conversation would be blocked.
 
 import { boundLinkPreview } from './link-preview.js'
 import type { Attachment, CustomData, Message, SeqRange } from './records.js'
 import { limitGraphemes } from './text.js'
 
-/** Lengths are in UTF-16 code units, of which a text never has more than bytes. */
+/**
+ * Lengths are in UTF-16 code units. A text never has more code units than UTF-8 bytes, so a text
+ * within the cluster's limit in bytes is never truncated.
+ */
 const TEXT_LENGTH_MAX = 64 * 1024
 const NAME_LENGTH_MAX = 256
 const URI_LENGTH_MAX = 1_024
@@ -16,14 +20,17 @@ export const ATTACHMENTS_MAX = 32
 const REACTIONS_MAX = 256
 export const RANGES_MAX = 32
 export const CUSTOM_DEPTH_MAX = 48
-/** Leaves room to count on exactly, and has the 16 digits of a key in the store. */
+/**
+ * The largest count. It can still be incremented without losing precision, and fits in the 16
+ * digits of a key in the store.
+ */
 const COUNT_MAX = 2 ** 52
 /** The end of the year 9999. `Date` and `Intl` throw for much later times. */
 const TIME_MS_MAX = 253_402_300_799_999
-/** `setTimeout` fires at once for a longer delay. */
+/** The longest delay that `setTimeout` supports. With a longer one, it fires at once. */
 export const TIMER_MS_MAX = 2 ** 31 - 1
 
-/** Returns an integer from 0 to `max`; 0 for anything but a number. */
+/** Clamps `value` to an integer from 0 to `max`. Returns 0 if it is not a number. */
 export function boundCount(value: unknown, max = COUNT_MAX): number {
   const number = typeof value === 'bigint' ? Number(value) : value
   return typeof number === 'number' && number > 0 ? Math.min(Math.floor(number), max) : 0
@@ -34,29 +41,41 @@ export function boundTime(value: unknown): number {
   return boundCount(value, TIME_MS_MAX)
 }
 
-/** Returns text that is safe to normalize; empty for anything but a string. */
+/**
+ * Truncates `value` to a text that is safe to pass to Unicode normalization. Returns an empty
+ * string if it is not a string.
+ */
 export function boundText(value: unknown, lengthMax = TEXT_LENGTH_MAX): string {
   return typeof value === 'string' ? limitGraphemes(value.slice(0, lengthMax)) : ''
 }
 
-/** For a name or a reaction. */
+/** Like `boundText`, with the shorter limit for a name or a reaction. */
 export function boundName(value: unknown): string {
   return boundText(value, NAME_LENGTH_MAX)
 }
 
-/** Leaves every valid id of a user, group or message as it is. */
+/**
+ * Truncates an id. The limit is high enough that every valid id of a user, group or message stays
+ * unchanged.
+ */
 export function boundId(value: unknown): string {
   return typeof value === 'string' ? value.slice(0, NAME_LENGTH_MAX) : ''
 }
 
-/** Throws unless it is a conversation's id, since keys of the store begin with one. Only a node can get it wrong. */
+/**
+ * Throws unless `id` is a valid conversation id, since keys in the store begin with one. Only a
+ * node, not a sender, can cause an invalid id.
+ */
 export function checkConversationId(id: unknown): string {
   if (typeof id !== 'string' || !/^[0-9a-f]{32}$/.test(id))
     throw new RangeError('a conversation id must have 16 bytes')
   return id
 }
 
-/** Throws unless it is a message's sequence number, which starts at 1. Only a node can get it wrong. */
+/**
+ * Throws unless `value` is a valid sequence number, which starts at 1. Only a node, not a sender,
+ * can cause an invalid one.
+ */
 export function checkSeq(value: unknown): number {
   const seq = boundCount(value)
   if (seq === 0) throw new RangeError('a sequence number must be at least 1')
@@ -99,7 +118,9 @@ export function boundContent<T extends Content>(content: T): T {
   }
 }
 
-/** A long name keeps its end, which has the extension. */
+/**
+ * Bounds an attachment's fields. A long name is cut at its start, so that it keeps its extension.
+ */
 function boundAttachment({ asset, name, type, size }: Attachment): Attachment {
   return {
     asset: boundId(asset),
@@ -109,7 +130,10 @@ function boundAttachment({ asset, name, type, size }: Attachment): Attachment {
   }
 }
 
-/** Bounds a message of a frame or a response. Throws only for what no sender can cause. */
+/**
+ * Bounds a message from a frame or a response. It only throws for invalid values that a sender
+ * cannot cause.
+ */
 export function boundMessage(message: Message): Message {
   const { conversation, seq, sender, peer, messageId, at, replyCount, reactions } = message
   return {
@@ -124,7 +148,8 @@ export function boundMessage(message: Message): Message {
     reactions: reactions
       .slice(0, REACTIONS_MAX)
       .map(({ user, text }) => ({ user: boundId(user), text: boundName(text) })),
-    // A deletion needs no keys, so a node could otherwise use it to get text into an encrypted conversation.
+    // Clear the content of a deleted message. A node needs no keys to mark a message as deleted, so
+    // it could otherwise use that to get text into an encrypted conversation.
     ...(message.deleted && {
       text: '',
       custom: undefined,

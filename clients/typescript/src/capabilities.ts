@@ -39,9 +39,11 @@ export function can(conversation: Conversation, capability: Capability): boolean
 }
 
 /**
- * The rules of an ordinary conversation. They apply where the cluster has said nothing: the conversation
- * does not exist yet, its entry has not arrived, or version 0.2 sent or stored that entry. It leaves out
- * `pin` and `mention_all`, which version 0.2 does not have.
+ * Returns the capabilities of an ordinary conversation, for use when the cluster has reported none.
+ *
+ * That happens if the conversation does not exist yet, its entry has not arrived, or version 0.2
+ * sent or stored that entry. The result omits `pin` and `mention_all`, which version 0.2 does not
+ * have.
  */
 function assumedCapabilities({ kind, role, canPost }: Conversation): Capability[] {
   if (kind === 'direct') return [...ALWAYS, ...WITH_POST, 'retention', 'encrypt']

@@ -52,7 +52,7 @@ const listed = (over: Partial<Conversation>): Conversation => ({
   ...over,
 })
 
-/** A core and a store, joined as the engine joins them. */
+/** A core and a store, connected to each other in the same way as in the engine. */
 class Device {
   readonly core = new Core(() => 0.5)
   readonly store: Store
@@ -149,7 +149,10 @@ class Device {
   }
 }
 
-/** Opens a timeline as another tab does. With a `log`, its requests reach `device` and are answered. */
+/**
+ * Opens a timeline, as a tab other than the leader does. If `log` is given, the timeline's requests
+ * reach `device` and are answered from it.
+ */
 function openTimeline(device: Device, log?: Message[]) {
   const listeners = new Set<() => void>()
   const source: ViewSource = {
@@ -399,7 +402,7 @@ describe('posting', () => {
 
   test.each(['entry', 'group'])('any member may post once the %s says so', async (source) => {
     const device = await new Device().connect(0)
-    // The role is newer than what is fetched.
+    // This change of role is newer than the entry or group that is fetched below.
     await device.change(1, { kind: 'role', member: 'alice', role: 1 })
     expect((await device.row()).canPost).toBe(false)
     const posting = 'members'

@@ -79,9 +79,15 @@ import type {
   UnreadSnapshot,
 } from './types.js'
 
-/** Minimum interval between typing indicators, which stay valid somewhat longer. */
+/**
+ * Minimum interval between two typing indicators. Other clients show an indicator for somewhat
+ * longer than this.
+ */
 const TYPING_INTERVAL_MS = 3_000
-/** A partial is ignored if one of this many newest messages is its final form. */
+/**
+ * How many of the newest messages are checked when a partial message arrives. The partial is
+ * ignored if its finished message is among them.
+ */
 const PARTIAL_LOOKBACK = 20
 
 /**
@@ -135,7 +141,10 @@ export class Client {
   readonly conversations: ConversationWindow
   /** The unread totals of all conversations, for a badge. They follow changes within about a second, and stay as they are while offline. */
   readonly unread: Loadable<UnreadSnapshot>
-  /** What the operator lets users do, as this device last fetched it. For one conversation, ask `can`. */
+  /**
+   * What the operator lets users do, as this device last fetched it. To find out what the user may
+   * do in one conversation, use `can`.
+   */
   readonly policies: Loadable<PolicySnapshot>
   /** The conversation list: filters, drafts, read marks, notification levels and deleting for oneself. */
   readonly inbox: Inbox
@@ -291,7 +300,10 @@ export class Client {
     return this.#session?.user
   }
 
-  /** The user whose data is stored. It outlasts a session that was ended from elsewhere. */
+  /**
+   * The user whose data is stored. Unlike `userId`, it stays set when the session is ended from
+   * elsewhere.
+   */
   get lastUserId(): string | undefined {
     return this.#lastUserId
   }
@@ -340,7 +352,7 @@ export class Client {
   /** Signs in with a password, as a new device. Erases the stored data of any other user. */
   async signIn(userId: string, password: string, deviceName = ''): Promise<void> {
     await this.#store.signIn(await this.#rest.signIn(userId, password, deviceName))
-    // The outbox exists only here: ask the browser not to evict it.
+    // Unsent messages exist only in this storage, so ask the browser not to evict it.
     if (canShare()) void navigator.storage?.persist?.()
     this.#tabs.broadcast({ kind: 'session' })
     await this.#reloadSession()
@@ -394,7 +406,10 @@ export class Client {
     }
   }
 
-  /** Returns the presence of these users, by user id. They are watched while it is subscribed to. */
+  /**
+   * Returns the presence of these users, by user id. The client watches these users only while the
+   * result has subscribers.
+   */
   presence(users: string[]): Observable<Record<string, Presence | undefined>> {
     if (users.length > WATCHED_USERS_MAX)
       throw invalid('users', `must have at most ${WATCHED_USERS_MAX} entries`)
@@ -489,10 +504,14 @@ export class Client {
    * Shows the text to connected members while `chunks` yields it, then sends it as one message. An
    * encrypted conversation or a channel gets only the final message.
    *
-   * If `chunks` throws or the cluster refuses the message, the unfinished answer is withdrawn and this
-   * rejects. If a reader calls `messages.stopStream`, the text so far becomes the message. `chunks` may be a function
-   * of a signal, which aborts when no more text is wanted: pass it on to your model's request.
-   * If a request for encryption ends meanwhile without success, this rejects with `encryption_cancelled`.
+   * If `chunks` throws or the cluster refuses the message, the unfinished answer is withdrawn and
+   * this rejects. If a reader calls `messages.stopStream`, the text so far becomes the message.
+   *
+   * `chunks` may also be a function that takes an `AbortSignal`. The signal aborts when no more
+   * text is wanted, so pass it on to your model's request.
+   *
+   * If a request for encryption ends meanwhile without success, this rejects with
+   * `encryption_cancelled`.
    */
   async stream(
     to: Peer,
@@ -552,15 +571,20 @@ export class Client {
   }
 
   /**
-   * Says whether the user is away. While every tab is in the background, the connection and what it
-   * receives do not suppress push notifications. By default, and after `undefined`, a page is in the
-   * background while it is hidden, and any other client never is.
+   * Tells the client whether the user is away from the application.
+   *
+   * While every tab is in the background, the cluster sends push notifications even though the
+   * client is connected and receives the messages. By default, a page is in the background while it
+   * is hidden, and a client outside a page never is. Pass `undefined` to return to that default.
    */
   setBackground(background: boolean | undefined): void {
     this.#tabs.setBackground(background === undefined ? undefined : Boolean(background))
   }
 
-  /** The tab that reads does this itself, so that it precedes any later `markUnread` of that tab. */
+  /**
+   * Removes a conversation's unread mark. The tab in which the user reads does this itself, so that
+   * the removal precedes any later `markUnread` in that tab.
+   */
   #removeUnreadMark(conversation: ConversationId): void {
     this.#store.removeUnreadMark(conversation).then(
       (wasMarked) => {
@@ -592,7 +616,10 @@ export class Client {
     })
   }
 
-  /** Returns whether a call was waiting. */
+  /**
+   * Resolves or rejects the calls that wait for the message or operation `id`. Returns whether
+   * there were any.
+   */
   #settle({
     id,
     message,
@@ -609,7 +636,11 @@ export class Client {
     return this.#waiting.delete(id)
   }
 
-  /** A partial is plaintext, so the conversation must be known not to be encrypted. A channel refuses partials. */
+  /**
+   * Whether partial messages may be sent to the conversation. They are plaintext, so the
+   * conversation must be known not to be encrypted. It must not be a channel either, since a
+   * channel refuses them.
+   */
   async #allowsPartials(id: ConversationId, atStart: Conversation | undefined): Promise<boolean> {
     const row = await this.#store.conversation(id)
     return (
@@ -655,7 +686,8 @@ export class Client {
       )
       this.#setConnection({ status: session ? 'connecting' : 'offline' })
       if (session) this.push.renew(session).catch((error: unknown) => this.#report(error))
-      // A new device does not repeat what its predecessor may have sent.
+      // A new device does not resend messages that the previous device may already have sent, so
+      // reject the calls that wait for them.
       for (const { id, failed } of messages) if (failed) this.#settle({ id, problem: failed })
     }
     if (session?.user !== previous?.user) {
@@ -703,7 +735,7 @@ export class Client {
     if (this.#closing) return
     switch (update.kind) {
       case 'connection':
-        // REST calls of all tabs follow the connection, since the first node may be gone.
+        // Send the REST calls of all tabs to the connected node, since the first node may be gone.
         this.#rest.baseUrl = update.origin ?? this.#rest.origin
         if (update.state === 'off')
           return this.#setConnection({
@@ -715,7 +747,8 @@ export class Client {
           transport: update.transport,
           error: update.problem && new SynodError(update.problem),
         })
-        // The leader may be new, and requests made while offline were dropped.
+        // Repeat this tab's requests. The leader tab may be new, and requests made while offline
+        // were dropped.
         this.#watch()
         this.#profileCache.retryNow()
         return this.#changed()
@@ -737,7 +770,7 @@ export class Client {
           this.#store.conversation(partial.conversation),
           this.#store.latestMessages(partial.conversation, PARTIAL_LOOKBACK),
         ])
-        // Nothing authenticates a partial, so an encrypted conversation shows none.
+        // Nothing authenticates a partial message, so none is shown in an encrypted conversation.
         if (
           this.#closing ||
           row?.encrypted ||
@@ -770,7 +803,10 @@ export class Client {
     for (const listener of [...this.#changeListeners]) listener()
   }
 
-  /** A listener that throws or rejects disturbs neither the client nor the other listeners. */
+  /**
+   * Calls the listeners of an event. A listener that throws or rejects affects neither the client
+   * nor the other listeners.
+   */
   #emit<Type extends keyof ClientEvents>(type: Type, event: ClientEvents[Type]): void {
     for (const listener of [...(this.#listeners.get(type) ?? [])]) {
       ;(async () => listener(event as never))().catch((error: unknown) =>

@@ -1,11 +1,13 @@
-// Ends a text that was cut off inside a Markdown block of code.
+// Closes a Markdown code block that was left open because the text was cut off.
 
 /** Three backticks that start a line, perhaps with the name of a language after them. */
 const OPENING = /^( *)```[^`]*$/
 
 /**
- * Adds the closing backticks if the text ends inside a block of code, so that it is still shown as code.
- * A block that has no code yet is left out. Any other text is returned as it is.
+ * Adds the closing backticks if the text ends inside a code block, so that the block is still shown
+ * as code.
+ *
+ * If the open block has no code yet, it is removed instead. Any other text is returned unchanged.
  */
 export function closeCodeBlock(text: string): string {
   const lines = text.split('\n')

@@ -22,12 +22,15 @@ export interface WebTransportInfo {
 export type WebTransportLookup = (origin: string) => Promise<WebTransportInfo | undefined>
 
 /**
- * Head start of WebTransport over WebSocket. Where UDP is dropped, its failure would take seconds.
+ * How long WebTransport is tried before WebSocket is tried too. Where UDP packets are dropped,
+ * waiting for WebTransport to fail would take seconds.
  */
 const HEAD_START_MS = 400
 /**
- * Head start of each node over the next. Some browsers prompt the user before a page connects to
- * the local network, where other nodes may be.
+ * How long each node is tried before the next one is tried too.
+ *
+ * The delay is long because other nodes may be on the local network, and some browsers prompt the
+ * user before a page connects to it.
  */
 const NODE_HEAD_START_MS = 2_000
 const CONNECT_TIMEOUT_MS = 6_000
@@ -49,8 +52,8 @@ export function connect(
 }
 
 /**
- * Starts each attempt when the previous one has failed or used its head start. Resolves with the
- * first success and closes later ones.
+ * Starts the attempts one after another: each starts when the previous one has failed or its head
+ * start has passed. Resolves with the first success, and closes any that succeed later.
  */
 export function raceStaggered<T extends { close(): void }>(
   attempts: (() => Promise<T>)[],
@@ -168,7 +171,7 @@ async function readFrames(readable: ReadableStream<Uint8Array>, conn: Connection
       for (const frame of splitter.push(value)) conn.onFrame(decode(frame))
     }
   } catch {
-    // The session's close event reports the reason.
+    // Ignore the error. The session's close event reports the reason.
   }
   conn.close()
 }
@@ -197,7 +200,9 @@ function openWebSocket(origin: string, network: Network): Promise<Connection> {
         if (typeof data === 'string') throw new TypeError('the frame is not binary')
         conn.onFrame(decode(new Uint8Array(data as ArrayBuffer)))
       } catch {
-        // Node.js would end the process. Later frames would advance the cursors past this one.
+        // Catch the error, because in Node.js it would end the process. Stop handling frames and
+        // close the socket, because later frames would advance the cursors past the one that
+        // failed.
         socket.onmessage = null
         socket.close()
       }

@@ -1,8 +1,10 @@
-// Hands unread messages to a bot, with the user's read cursor as the consumer's offset.
+// Passes unread messages to a bot's handler. The user's read cursor records how far the bot has
+// got, like a consumer's offset in a message queue.
 //
-// Delivery cannot serve as the offset: a device confirms a message before the bot has handled it,
-// and a restarted bot is a new device that starts at the end. The read cursor belongs to the user
-// and is replicated, so the bot needs no storage of its own.
+// The delivery cursor cannot serve as the offset, for two reasons. A device confirms delivery
+// before the bot has handled the message. And a restarted bot is a new device, which starts at the
+// end of each conversation. The read cursor belongs to the user and is replicated, so the bot needs
+// no storage of its own.
 
 import { SynodError } from './errors.js'
 import type { ConversationId } from './ids.js'
@@ -10,14 +12,19 @@ import { cursorOf } from './list/state.js'
 import { isStaleAfterRewrite, type Conversation, type Message } from './records.js'
 import { timeline, type ViewSource } from './timeline.js'
 
-/** Conversations that are handled at the same time. */
+/** The maximum number of conversations that are handled at the same time. */
 const CONCURRENCY_MAX = 16
 const PAGE_SIZE = 50
 const BACKOFF_INITIAL_MS = 500
 const BACKOFF_MS_MAX = 30_000
-/** Handled messages that stay in memory storage, for each conversation. */
+/**
+ * How many handled messages of each conversation are kept when the client uses in-memory storage.
+ */
 const RETAINED_MESSAGES = 100
-/** The most conversations that are remembered as fetched. */
+/**
+ * The maximum number of conversations for which the consumer remembers that it has fetched their
+ * list entry.
+ */
 const FETCHED_MAX = 10_000
 const UNREAD = { unread: true }
 
@@ -25,14 +32,20 @@ export class Consumer {
   readonly #running = new Set<ConversationId>()
   /** Read cursors that the store does not reflect yet. */
   readonly #handled = new Map<ConversationId, number>()
-  /** Conversations that wait for a delivery after this sequence number. */
+  /**
+   * The conversations that cannot continue until a node delivers a message after the given sequence
+   * number.
+   */
   readonly #awaitingDelivery = new Map<ConversationId, number>()
   readonly #backoffs = new Map<
     ConversationId,
     { attempts: number; timer: ReturnType<typeof setTimeout> | undefined }
   >()
   readonly #unsubscribe: () => void
-  /** The conversations whose entry, which has the read cursor, was fetched since this consumer started. */
+  /**
+   * The conversations whose list entry has been fetched since this consumer started. The entry
+   * supplies the read cursor.
+   */
   readonly #fetched = new Set<ConversationId>()
   #isScanning = false
   #isDirty = false
@@ -53,7 +66,10 @@ export class Consumer {
     for (const { timer } of this.#backoffs.values()) clearTimeout(timer)
   }
 
-  /** Starts on each stored conversation that has unread messages, and asks for more while it has room. */
+  /**
+   * Starts handling each stored conversation that has unread messages, and asks for more
+   * conversations while it has spare capacity.
+   */
   async #scan(): Promise<void> {
     this.#isDirty = true
     if (this.#isScanning) return
@@ -127,7 +143,8 @@ export class Consumer {
     if (this.#fetched.size >= FETCHED_MAX) this.#fetched.clear()
     this.#fetched.add(id)
     const row = await store.conversation(id)
-    // A first message can arrive before its conversation is in the list.
+    // Stop if the user has left. If the conversation is not in the list yet, try again later,
+    // because its first message can arrive before its list entry.
     if (row?.left) return true
     if (!row?.listed) return false
     const offset = this.#offset(row)
@@ -143,7 +160,8 @@ export class Consumer {
       (snapshot.messages[0]?.seq ?? Infinity) > offset + 1
     )
       snapshot = await view.loadOlder()
-    // A reply proves that its message was handled, even if the process died before marking it read.
+    // If this user has replied to a message, the bot has already handled it, even if the process
+    // died before marking it as read.
     const answered = new Set(
       [...snapshot.messages.filter(({ sender }) => sender === userId), ...snapshot.pending].map(
         ({ replyTo }) => replyTo,
@@ -152,13 +170,15 @@ export class Consumer {
     for (const message of snapshot.messages) {
       if (this.#isStopped) return true
       const delivered = snapshot.conversation.announced ?? 0
-      // Only its delivery decrypts a message, and history can be ahead of that.
+      // A message is only decrypted when it is delivered, and history can return it before that.
+      // Wait for its delivery.
       if (message.encryption === 'before' && message.seq > Math.max(offset, delivered)) {
         this.#awaitingDelivery.set(id, delivered)
         return true
       }
       const isReadable = !message.deleted && (message.encryption ?? 'opened') === 'opened'
-      // A rewrite resets the read cursor. What was still unread then has yet to be handled.
+      // A rewrite of the history resets the read cursor, so old messages can look unread again.
+      // Skip them, except for encrypted ones that were still unread at the time of the rewrite.
       const isStale =
         isStaleAfterRewrite(snapshot.conversation, message) &&
         (!message.encryption || message.seq <= (snapshot.conversation.beforeRewrite?.read ?? 0))
@@ -184,7 +204,8 @@ export class Consumer {
     try {
       await this.handler(message)
     } catch (error) {
-      // A refusal, such as `blocked`, would be repeated and hold up the conversation forever.
+      // Do not retry after a permanent refusal, such as `blocked`. The cluster would refuse every
+      // retry, and the conversation would be held up forever.
       const isRefusal =
         error instanceof SynodError &&
         !error.retryable &&

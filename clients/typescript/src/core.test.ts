@@ -152,7 +152,8 @@ describe('sending', () => {
       expect(recorded(refused)).toEqual([
         { type: 'ciphertextRefused', id: 'one', conversation: A, problem: problem(code) },
       ])
-      // The handshake may be in flight.
+      // The message is not resent at once, because the handshake that brings the new keys may still
+      // be in flight.
       expect(
         sends(core.handle({ kind: 'outbox', messages: [outgoing('one', 1)], ops: [] }, 2)),
       ).toEqual([])
@@ -227,7 +228,10 @@ describe('sending', () => {
       core.handle({ kind: 'outbox', messages, ops: [] }, now)
     const close = (core: Core, now: number) => core.handle({ kind: 'closed', code: 1006 }, now)
 
-    /** Refuses every attempt from `now` on. Returns when the message failed. */
+    /**
+     * Refuses every attempt from `now` on. Returns the time at which the core reports the message
+     * as failed.
+     */
     function refuse(core: Core, actions: Action[], code: string, now: number): number {
       for (
         ;
@@ -280,7 +284,7 @@ describe('sending', () => {
       ).toBe(11_250)
       for (const { core, first } of [connected(tried()), connected(handshake())])
         expect(refuse(core, first, 'blocked', 0)).toBe(11_250)
-      // It waited for keys at first.
+      // The same applies if the message was missing from the first load because it waited for keys.
       const { core } = connected()
       expect(refuse(core, load(core, 0, tried()), 'blocked', 0)).toBe(11_250)
     })
@@ -483,7 +487,8 @@ describe('receiving', () => {
       framesSent(
         core.handle({ kind: 'frame', frame: { type: 'deliver', messages: [message(seq)] } }, 3),
       )
-    // A node does not deliver confirmed messages.
+    // The read confirmation is held back until the messages have been delivered, because a node
+    // does not deliver messages that are already confirmed.
     expect(framesSent(core.handle({ kind: 'read', conversation: A, seq: 3 }, 3))).toEqual([])
     expect(deliver(1)).toMatchObject([{ type: 'confirm', seq: 1, read: true }])
     expect(framesSent(caughtUp(core, 4))).toEqual([])
@@ -579,7 +584,7 @@ describe('connection', () => {
       { type: 'dial', addresses: ['', 'b:1'] },
     ])
     expect(core.handle({ kind: 'dialFailed' }, 2)).toEqual([])
-    // Still usable.
+    // The current connection is still usable.
     expect(core.handle({ kind: 'typing', conversation: A, on: true }, 3)).toHaveLength(1)
   })
 
@@ -719,7 +724,7 @@ describe('connection', () => {
     const [ping] = framesSent(core.handle({ kind: 'tick' }, 19_000))
     expect(core.wakeAt).toBe(21_500)
     const later = core.handle({ kind: 'tick' }, 21_500)
-    // Keeps the node from timing out.
+    // The client pings before the node would time out the idle connection.
     expect(later).toMatchObject([{ type: 'sendFrame', frame: { type: 'ping' } }])
     expect(
       core.handle(

@@ -1,13 +1,20 @@
 // The client's protocol state machine: events in, actions out. It has no IO, clock or randomness of
 // its own, so tests can replay any order of events.
 //
-// Invariants: records are persisted before frames are sent; at most one message per conversation is
-// in flight, with the id and order number it got when queued; an unanswered request is retried
-// unchanged; a message is confirmed only after in-order delivery.
+// Invariants:
 //
-// A head says where live delivery starts, and timelines fetch what precedes it. A confirmation covers
-// all earlier messages, so after a head only reads are confirmed: in a channel always, since it has no
-// delivery cursor, and elsewhere until the gap is closed.
+// - Records are persisted before frames are sent.
+// - At most one message per conversation is in flight. It has the id and order number that it got
+//   when it was queued.
+// - An unanswered request is retried unchanged.
+// - A message is confirmed only after in-order delivery.
+//
+// A node can send a head (a conversation's latest seq) to say where live delivery starts. The
+// messages before the head are skipped, which leaves a gap that timelines fill by fetching history.
+// Confirming a message also confirms all earlier ones, including those that were skipped. So after
+// a head, the client confirms only reads, not deliveries. In a channel this restriction is
+// permanent, since a channel has no delivery cursor. In other conversations it lasts until the gap
+// is closed.
 
 import { isAuthProblem, localProblem, type Problem } from './errors.js'
 import { fingerprint, type ConversationId } from './ids.js'
@@ -36,7 +43,10 @@ export type CoreEvent =
       installation?: string | undefined
       resume: string
       renewAt: number
-      /** Asks for heads in place of a long backlog. */
+      /**
+       * Asks the node to send only each conversation's latest seq (its head) instead of a long
+       * backlog of messages.
+       */
       heads?: boolean
       transport?: 'webtransport' | 'websocket'
     }
@@ -68,7 +78,10 @@ export type CoreEvent =
 
 /** An update to the store. All records of one batch are written in one transaction. */
 export type StoreRecord =
-  /** A page's `changes` are those that arrived since it was requested. It may predate them. */
+  /**
+   * Messages to store. If they are a history page, `changes` holds the changes that arrived after
+   * the page was requested, because the page may not include them.
+   */
   | {
       type: 'messages'
       messages: Message[]
@@ -101,7 +114,7 @@ export type StoreRecord =
       read: number
       unreadable: SeqRange[]
     }
-  /** `acknowledged`: the cluster reported this read cursor. */
+  /** Records a read cursor. `acknowledged` is true if the cursor was reported by the cluster. */
   | { type: 'read'; conversation: ConversationId; seq: number; acknowledged?: boolean }
   | { type: 'left'; conversation: ConversationId }
   | { type: 'resume'; token: string }
@@ -119,13 +132,19 @@ export type Action =
   | { type: 'upload'; message: OutgoingMessage }
   /** Fetch the changes of the conversation list. */
   | { type: 'syncList'; isNewConnection?: boolean }
-  /** Fetch one entry of the list. It may lag behind if the user has just `joined`. */
+  /**
+   * Fetch one entry of the list. If the user has just `joined`, the cluster's entry may not be up
+   * to date yet.
+   */
   | { type: 'fetchEntry'; conversation: ConversationId; reason: 'changed' | 'joined' }
   | { type: 'emit'; update: LiveEvent }
 
 /** A transient event, which is never stored. */
 export type LiveEvent =
-  /** `problem` says why the connection is off, if that is known, or that the service is unavailable although it is on. */
+  /**
+   * The state of the connection. If it is off, `problem` gives the reason, if one is known. If it
+   * is on and `problem` is set, the client is connected but the service is unavailable.
+   */
   | {
       kind: 'connection'
       state: 'on' | 'off'
@@ -139,21 +158,30 @@ export type LiveEvent =
   | { kind: 'presence'; users: Presence[] }
   | { kind: 'partial'; partial: PartialMessage }
 
-/** Nodes respond or refuse within five seconds; after this long the connection is dropped. */
+/**
+ * How long the client waits for a response before it drops the connection. A node normally responds
+ * to a request, or refuses it, within five seconds.
+ */
 const REQUEST_TIMEOUT_MS = 15_000
 /** Timeout for hello and ping, which a node answers immediately. */
 const PING_TIMEOUT_MS = 2_500
 /**
- * Timeouts double after each timed-out connection, up to this factor: the network may just be slow.
- * The largest history page takes 40 s at 64 kbit/s.
+ * The largest factor by which timeouts are multiplied. They double each time a connection times
+ * out, because the network may just be slow: the largest history page takes 40 s at 64 kbit/s.
  */
 const TIMEOUT_FACTOR_MAX = 16
-/** Silence before a ping is sent: with requests in flight, and without. */
+/**
+ * How long the client waits without receiving a frame before it sends a ping. The first interval
+ * applies while requests are in flight, the second while none are.
+ */
 const BUSY_PING_INTERVAL_MS = 1_500
 const IDLE_PING_INTERVAL_MS = 8_000
 /**
- * The same without requests, on WebTransport in the foreground. When a node's process dies, its host
- * resets TCP connections at once, but nothing ends a QUIC connection before its idle timeout of 30 s.
+ * How long an idle WebTransport connection in the foreground may be silent before the client sends
+ * a ping.
+ *
+ * QUIC needs more frequent pings to detect a dead node. When a node's process dies, its host resets
+ * TCP connections at once, but nothing ends a QUIC connection before its idle timeout of 30 s.
  */
 const QUIC_PING_INTERVAL_MS = 2_500
 const BACKOFF_INITIAL_MS = 250
@@ -162,18 +190,30 @@ const BACKOFF_MS_MAX = 30_000
 const PAGE_REFETCH_INTERVAL_MS = 10_000
 /** Initial backoff after a retryable refusal, unless the node asks for longer. */
 const RETRY_INITIAL_MS = 1_000
-/** Backoff before the watch list is sent again, if a node had no room for an entry. */
+/** Backoff before the watch list is sent again, if a node was at a limit and refused an entry. */
 const WATCH_RETRY_INITIAL_MS = 2_000
 const WATCH_RETRY_MS_MAX = 60_000
-/** How long `not_a_member` is retried, since the user may be being added right now. */
+/**
+ * For how long the client retries a message that is refused with `not_a_member`. The user may be in
+ * the process of being added to the conversation.
+ */
 const MEMBERSHIP_GRACE_MS = 3_000
-/** How long an attempt can still be stored after its response was lost (docs/reference/protocol.md). */
+/**
+ * After the response to a send attempt is lost, the cluster can still store that attempt for this
+ * long (docs/reference/protocol.md).
+ */
 const ATTEMPT_LIFETIME_MS = 10_000
 const REFRESH_INTERVAL_MS_MIN = 5_000
 const FALLBACK_NODES_MAX = 3
-/** A node that cannot serve within this time of the previous one suggests that none can. */
+/**
+ * If two nodes in a row turn the client away within this time, the client assumes an outage, in
+ * which probably no node can serve requests.
+ */
 const OUTAGE_WINDOW_MS = 12_000
-/** The client then moves on only after half to all of this time. A node closes the connection five seconds after `goAway`. */
+/**
+ * During an outage, the client waits for a random time between half and all of this delay before it
+ * moves to another node. A node closes the connection five seconds after `goAway`.
+ */
 const OUTAGE_DELAY_MS = 5_000
 const UNAVAILABLE = localProblem('unavailable', 'No node can serve requests at the moment.', {
   retryable: true,
@@ -183,7 +223,10 @@ const UNAVAILABLE = localProblem('unavailable', 'No node can serve requests at t
 const UNAUTHENTICATED = 4401
 /** Refusals caused by the keys alone: the same message is encrypted again and retried. */
 const KEY_REFUSAL_CODES = new Set(['stale_epoch', 'stale_members', 'rekey_due', 'encrypted_only'])
-/** Refusals that depend on state that can change back, or on which node was asked. */
+/**
+ * Refusals that may not apply to another attempt of the same message, because they depend on state
+ * that can change back, or on which node was asked.
+ */
 const REVERSIBLE_CODES = new Set([
   'not_a_member',
   'blocked',
@@ -215,11 +258,17 @@ export class Core {
   #dialling = false
   #isQuic = false
   #attempts = 0
-  /** Connections since the last welcome that a node refused as `unavailable`. Each moves the first address to dial on by one. */
+  /**
+   * How many connections a node has refused as `unavailable` since the last welcome. Each refusal
+   * makes the next dial start one address further in the list.
+   */
   #refusedDials = 0
   #closeReason: Problem | undefined
   #retryAt = 0
-  /** When the last frame arrived, or when throttling ends. */
+  /**
+   * When the last frame arrived. While the connection is throttled, this is instead the time at
+   * which the throttling ends.
+   */
   #lastReceivedAt = 0
   #timeoutFactor = 1
   #lastTag = 0
@@ -231,13 +280,20 @@ export class Core {
   #backoffs = new Map<string, { until: number; times: number }>()
   /** Time of the first `not_a_member` refusal, by message id. */
   readonly #notMemberSince = new Map<string, number>()
-  /** When the outcome of an attempt was last lost, by the id of each attempted message; -Infinity if never. */
+  /**
+   * For each attempted message, by id: the last time that the client lost the outcome of an attempt
+   * to send it. The value is -Infinity if that has never happened.
+   */
   readonly #lostAt = new Map<string, number>()
   /** When the outbox was first loaded. */
   #loadedAt: number | undefined
   /**
-   * The fingerprint of this device's last stored message, as far as is known. Every send names it,
-   * so a delayed attempt is never stored after a later message. A refusal corrects a wrong guess.
+   * The fingerprint of this device's last stored message in each conversation, as far as the core
+   * knows.
+   *
+   * Every send includes this fingerprint to identify the message that must precede it. That way, a
+   * delayed attempt is never stored after a later message. If the fingerprint is wrong, the cluster
+   * refuses the send and supplies the right one.
    */
   readonly #lastStored = new Map<ConversationId, number>()
   #uploading = new Set<string>()
@@ -248,9 +304,14 @@ export class Core {
   #deliveredSeqs = new Map<ConversationId, number>()
   /** The channels whose head arrived on this connection. */
   readonly #channels = new Set<ConversationId>()
-  /** The other heads of this connection, while messages before them are neither stored nor read. */
+  /**
+   * For each conversation with a gap, the head that arrived on this connection. The entry is kept
+   * while some messages before the head are neither stored nor read. Channels are not included.
+   */
   readonly #gaps = new Map<ConversationId, number>()
-  /** The channels whose read marker may be ahead of the cluster's. */
+  /**
+   * The channels whose local read marker may be ahead of the marker that the cluster has stored.
+   */
   readonly #unsentReads = new Set<ConversationId>()
   /** The backlog from before this connection has been delivered. */
   #caughtUp = false
@@ -259,7 +320,10 @@ export class Core {
   /** The connected node, and the node that sent `goAway` or could not serve; 0 for none. */
   #node = 0
   #drainingNode = 0
-  /** When a node last sent `goAway` or answered `unavailable`, unless a message was stored since. */
+  /**
+   * The last time that a node sent `goAway` or answered `unavailable`. It is reset when the cluster
+   * stores one of this client's messages.
+   */
   #refusedAt = -Infinity
   /** When to dial another node while this connection stays in use. */
   #leaveAt = Infinity
@@ -267,7 +331,7 @@ export class Core {
   #isUnavailable = false
   readonly #pageRequestedAt = new Map<string, number>()
   #watched: string[] = []
-  /** When to send that list again, and how often it was refused on this connection. */
+  /** When to send the watch list again, and how often it was refused on this connection. */
   #watchRetryAt = Infinity
   #watchRefusals = 0
   #background = false
@@ -305,7 +369,10 @@ export class Core {
     return this.#isQuic && !this.#background ? QUIC_PING_INTERVAL_MS : IDLE_PING_INTERVAL_MS
   }
 
-  /** Returns the head before which a conversation has an open gap. */
+  /**
+   * If the messages that were skipped before a conversation's head still leave a gap, returns the
+   * seq of that head.
+   */
   gapBefore(conversation: ConversationId): number | undefined {
     return this.#gaps.get(conversation)
   }
@@ -386,12 +453,16 @@ export class Core {
     this.#messages = messages
     this.#ops = ops
     this.#outboxStale = false
-    // A message that waits for keys is missing from `messages`, so a recent loss is kept regardless.
+    // Remove the `#lostAt` entries of messages that have left the outbox, but keep recent entries.
+    // A message that is missing from `messages` may not have left the outbox: it may only be
+    // waiting for encryption keys.
     const queued = new Set(messages.flatMap(({ id, failed }) => (failed ? [] : id)))
     for (const id of this.#lostAt.keys())
       if (!queued.has(id) && !this.#mayStillBeStored(id, now)) this.#lostAt.delete(id)
     for (const { id, tried, failed, sealed } of messages) {
-      // The previous run may have sent it just before it stopped. Even a new handshake is marked as tried.
+      // If a message is marked as tried, the previous run of the client may have sent it just
+      // before it stopped, so treat that attempt as lost. For handshakes, do this only when the
+      // outbox is first loaded, because even a new handshake is marked as tried.
       if (tried && !failed && !this.#lostAt.has(id) && (isFirst || !sealed?.handshake))
         this.#lostAt.set(id, this.#loadedAt)
     }
@@ -449,7 +520,8 @@ export class Core {
     this.#retryAt = now + this.random() * backoff + (this.#attempts === 0 ? 0 : backoff / 2)
     this.#attempts += 1
     if (this.#closeReason?.code === 'unavailable') this.#refusedDials += 1
-    // A suspension can be lifted, so it must not cost the session.
+    // Keep the token if the user is only suspended. A suspension can be lifted, so it must not make
+    // the device lose its session.
     if (code === UNAUTHENTICATED && this.#closeReason?.code !== 'suspended')
       this.#actions.push({ type: 'invalidateToken' })
     this.#emit({
@@ -488,8 +560,8 @@ export class Core {
   }
 
   /**
-   * Refreshes the token when due. A device that stops refreshing counts as offline, however long
-   * its connection lives.
+   * Refreshes the access token when that is due. This is needed even on an open connection, because
+   * a device that stops refreshing its token counts as offline.
    */
   #checkToken(now: number): void {
     if (this.#state !== 'on' || now < this.#renewAt) return
@@ -498,9 +570,11 @@ export class Core {
   }
 
   /**
-   * Sends a ping, at most one per ping timeout. A node answers pings immediately, so silence means
-   * that it is dead or that the pong is behind a large frame on a slow network. In that case the
-   * node needs further pings, or it considers this client offline.
+   * Sends a ping, at most one per ping timeout.
+   *
+   * A node answers pings immediately. If no pong arrives, either the node is dead, or the pong is
+   * queued behind a large frame on a slow network. In the second case the client must keep sending
+   * pings, or the node considers the client offline.
    */
   #ping(now: number): void {
     if (
@@ -512,7 +586,10 @@ export class Core {
     this.#sendRequest({ kind: 'ping', at: now }, (tag) => ({ type: 'ping', tag }))
   }
 
-  /** The configured URL is tried first, since it may route to any live node. */
+  /**
+   * Starts a connection attempt. By default the configured URL (the empty address) is tried first,
+   * since it may route to any live node.
+   */
   #dial(addresses = ['', ...this.#fallbackNodes]): void {
     if (this.#dialling || addresses.length === 0) return
     this.#dialling = true
@@ -614,13 +691,15 @@ export class Core {
         this.#fallbackNodes = frame.nodes.slice(0, FALLBACK_NODES_MAX)
         break
       case 'problem':
-        // The connection is about to close, and a proxy may not forward the close code.
+        // The node is about to close the connection. Take the reason from this frame, because a
+        // proxy may not forward the close code.
         this.#closeReason = frame.problem
         if (isAuthProblem(frame.problem)) this.#actions.push({ type: 'invalidateToken' })
         break
       case 'caughtUp':
         this.#caughtUp = true
-        // A head has no preview, and may be newer than the changes that were fetched on connecting.
+        // If the node sent heads, sync the list again. A head has no message preview, and may be
+        // newer than the list changes that were fetched on connecting.
         if (this.#gaps.size > 0) this.#actions.push({ type: 'syncList' })
         for (const conversation of this.#readSeqs.keys()) this.#confirmRead(conversation, now)
         break
@@ -639,7 +718,10 @@ export class Core {
     this.#onRefusedByNode(now)
   }
 
-  /** Leaves a node that sent `goAway` or cannot serve: at once, or with a delay and jitter if the previous one did no better. */
+  /**
+   * Schedules a move away from a node that sent `goAway` or cannot serve. The client normally moves
+   * at once. If the previous node has just turned it away too, it first waits for a random delay.
+   */
   #onRefusedByNode(now: number): void {
     const isRepeated = now < this.#refusedAt + OUTAGE_WINDOW_MS
     this.#refusedAt = now
@@ -669,7 +751,8 @@ export class Core {
       this.#setUnavailable(false)
     if (this.#state !== 'on' || now < this.#leaveAt) return
     this.#leaveAt = Infinity
-    // The configured URL routes to this node.
+    // If the last attempt to leave this node led back to the same node, the configured URL
+    // evidently routes to it. In that case, dial the other nodes directly.
     const isSameNode = this.#drainingNode > 0 && this.#node === this.#drainingNode
     this.#drainingNode = this.#node
     this.#dial(isSameNode ? this.#fallbackNodes : undefined)
@@ -681,8 +764,9 @@ export class Core {
   ): void {
     this.#state = 'on'
     this.#node = node
-    // If the configured URL routed to the node that sent `goAway`, use the addresses in that frame:
-    // the first is where the node wants this client.
+    // The configured URL may have routed the client back to the node that sent `goAway`. If so,
+    // dial the addresses from the `goAway` frame. The first of them is the node to which the client
+    // was asked to move.
     if (node === this.#drainingNode) this.#dial(this.#fallbackNodes)
     else this.#drainingNode = 0
     if (nodes.length > 0) this.#fallbackNodes = nodes.slice(0, FALLBACK_NODES_MAX)
@@ -691,7 +775,8 @@ export class Core {
     this.#abandonRequests(now)
     this.#backoffs.clear()
     this.#pageRequestedAt.clear()
-    // Earlier confirmations may not have been persisted, so start over.
+    // The cluster may not have persisted the confirmations that were sent on an earlier connection,
+    // so forget them and confirm again.
     this.#confirmedReadSeqs.clear()
     this.#deliveredSeqs.clear()
     this.#channels.clear()
@@ -720,8 +805,9 @@ export class Core {
       this.#confirmRead(conversation, now)
       if (this.#caughtUp) this.#actions.push({ type: 'fetchEntry', conversation, reason: 'joined' })
     }
-    // A page in flight may predate a change that a channel's head skips, and the store may discard
-    // pages that have arrived. Timelines request both again.
+    // Allow timelines to request the history pages of these channels again. A channel's head skips
+    // changes, and a page that is still in flight may be older than one of them, so its response is
+    // ignored. The store may also discard pages that have already arrived.
     const ids = new Set(heads.filter(isChannelHead).map((head) => head.conversation))
     for (const [tag, pending] of this.#inFlight) {
       if (pending.kind === 'page' && ids.has(pending.conversation))
@@ -731,7 +817,10 @@ export class Core {
       if (ids.has(page.split(' ')[0]!)) this.#pageRequestedAt.delete(page)
   }
 
-  /** Notes that a message waits to be decrypted, so that no read confirmation passes it. */
+  /**
+   * Notes that a delivered message is still waiting to be decrypted. Until it is, the client must
+   * not confirm a read of that message or of a later one.
+   */
   onDeliveryDelayed({ conversation }: Message): void {
     if (!this.#deliveredSeqs.has(conversation)) this.#deliveredSeqs.set(conversation, 0)
   }
@@ -788,9 +877,12 @@ export class Core {
   }
 
   /**
-   * Confirms the read cursor, capped at in-order delivery. History pages can show messages that are
-   * not delivered yet; a node never delivers confirmed messages, so encrypted ones would stay
-   * unreadable. If nothing was delivered after catching up, there is no cap.
+   * Confirms the read cursor, but no further than the messages that were delivered in order.
+   *
+   * The user can read messages from a history page before the node has delivered them. A node never
+   * delivers a message that is already confirmed, and an encrypted message stays unreadable unless
+   * it is delivered. So such messages must not be confirmed yet. The limit does not apply if the
+   * connection has caught up and has delivered nothing in this conversation.
    */
   #confirmRead(conversation: ConversationId, now: number): void {
     if (this.#channels.has(conversation)) return void this.#unsentReads.add(conversation)
@@ -801,7 +893,10 @@ export class Core {
     this.#confirm(conversation, seq, true, now)
   }
 
-  /** Sends the latest read marker of each channel that has none in flight. */
+  /**
+   * Sends the latest read marker of each channel, unless an earlier marker of that channel is still
+   * in flight.
+   */
   #flushChannelReads(now: number): void {
     if (this.#state !== 'on' || this.#unsentReads.size === 0) return
     const busy = new Set(
@@ -870,24 +965,31 @@ export class Core {
     if (this.#state === 'on') this.#sendWatch()
   }
 
-  /** A node drops the entries that it has no room for, so only the list sent again restores them. */
+  /**
+   * Schedules sending the watch list again. A node that has reached a limit drops entries from the
+   * list, and only restores them when the client sends the list again.
+   */
   #onWatchRefused(now: number): void {
-    // The refusals of one list can come in several frames.
+    // A retry may already be scheduled, because the refusals for one watch list can arrive in
+    // several frames.
     if (this.#watchRetryAt !== Infinity) return
     const backoff = Math.min(WATCH_RETRY_MS_MAX, WATCH_RETRY_INITIAL_MS * 2 ** this.#watchRefusals)
     this.#watchRefusals += 1
     this.#watchRetryAt = now + (backoff * (1 + this.random())) / 2
   }
 
-  /** Awaits no response: a node tags only a rejection. */
+  /**
+   * Sends the list of watched users. The frame is not tracked as a request in flight, because a
+   * node only responds to its tag if it rejects the list.
+   */
   #sendWatch(): void {
     this.#watchRetryAt = Infinity
     this.#sendFrame({ type: 'watch', tag: ++this.#lastTag, users: this.#watched })
   }
 
   /**
-   * Sends the first queued message of each conversation that has none in flight, and queued
-   * operations.
+   * Sends the queued operations, and the first queued message of each conversation that has no
+   * message in flight.
    */
   #flushOutbox(now: number): void {
     for (const [key, backoff] of this.#backoffs)
@@ -928,7 +1030,7 @@ export class Core {
 
   #onUploaded(message: OutgoingMessage, problem: Problem | undefined, now: number): void {
     this.#uploading.delete(message.id)
-    // It may have been discarded meanwhile.
+    // The message may have been discarded during the upload.
     const isQueued = this.#messages.some((item) => item.id === message.id)
     if (problem?.retryable) this.#backOff(message.conversation, problem.retryAfter, now)
     else if (problem && isQueued)
@@ -951,7 +1053,8 @@ export class Core {
       this.#refusedAt = -Infinity
       this.#setUnavailable(false)
       this.#lastStored.set(conversation, fingerprint(id))
-      // A device's own message is not echoed on the same connection.
+      // The node does not deliver a message back to the connection that sent it. So if this message
+      // is the next in order, count it as delivered here.
       if (this.#deliveredSeqs.get(conversation) === stored.seq - 1)
         this.#deliveredSeqs.set(conversation, stored.seq)
       this.#record({ type: 'stored', id, ...stored })
@@ -975,7 +1078,8 @@ export class Core {
     } else if (problem.code === 'out_of_order') {
       this.#record({ type: 'renumber', conversation, next: problem.expected })
     } else if (problem.code === 'conflict' && counted) {
-      // The order number is taken. Retry with the id alone; the response reports the counter.
+      // Another message already has this order number. Retry without one, so that only the id
+      // identifies the message. The response then reports the device's current order counter.
       this.#record({ type: 'unnumbered', id })
     } else {
       this.#backoffs.delete(conversation) // The next message must not inherit a long backoff.
@@ -984,7 +1088,10 @@ export class Core {
     this.#outboxStale = true
   }
 
-  /** The message was definitely not stored, so the next one reuses its order number. */
+  /**
+   * Marks a refused message as failed. The message was definitely not stored, so the next message
+   * reuses its order number.
+   */
   #onRefused(id: string, conversation: ConversationId, order: number, problem: Problem): void {
     this.#record({ type: 'failed', id, problem })
     if (STALE_ENTRY_CODES.has(problem.code))

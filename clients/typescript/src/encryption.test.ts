@@ -91,7 +91,8 @@ test('edits and reactions are encrypted, applied, and neither shown nor counted'
 test('a new device is announced to the others, and reports earlier messages as unreadable', async () => {
   const { anna, ben } = await start()
   const late = await signIn('ben')
-  // A sender encrypts for the devices that it knows of.
+  // A sender encrypts only for the devices that it knows of, so wait until both clients have learnt
+  // of Ben's new device.
   for (const client of [anna, ben])
     await eventually(() => announced(client)).toEqual([{ user: 'ben', device: '0000000000000003' }])
   await send(anna, 'second')
@@ -124,7 +125,8 @@ describe('key backup', () => {
     expect(await anna.keyBackup.wouldLoseHistory()).toBe(false)
     expect(entryIds()).toHaveLength(9)
     await anna.close()
-    // No device with the key sees this deletion.
+    // Anna's only device with the backup key is closed, so no device that has the key sees this
+    // deletion.
     await ben.messages.delete(deleted)
     const { entries } = node.backups.get('anna')!
     entries.set(entryIds()[7]!, entries.get(entryIds()[2]!)!)
@@ -180,7 +182,7 @@ describe('key backup', () => {
     await late.keyBackup.unlock(recoveryKey)
     expect(await texts(late)).toEqual(['(before)'])
     node.isQuotaUsed = false
-    // The queue and the keys outlast both the page and its session.
+    // The backup's queue and keys survive both the closing of the page and the end of its session.
     await signIn('anna', storage)
     await eventually(() => texts(late)).toEqual(['first'])
     expect((await late.keyBackup.load()).restored).toBe(1)

@@ -29,13 +29,19 @@ import { monotonicNow } from './runtime.js'
 import type { Session, Store, StoreUpdate } from './store.js'
 import type { ServerFrame } from './wire.js'
 
-/** Events per batch, so that a burst of frames takes one transaction. */
+/**
+ * The maximum number of events in a batch. Events are batched so that a burst of frames needs only
+ * one store transaction.
+ */
 const BATCH_EVENTS_MAX = 64
-/** Delivered messages after which a batch ends, so that a backlog is shown and confirmed while the rest is decrypted. */
+/**
+ * A batch ends once it has this many delivered messages. That way, the first part of a backlog is
+ * shown and confirmed while the rest is still being decrypted.
+ */
 const BATCH_MESSAGES_MAX = 512
 /** Delay after a store failure, such as a full disk. */
 const STORE_RETRY_DELAY_MS = 1_000
-/** Records after which the unread total may be another. */
+/** The types of records that may change the unread total. */
 const UNREAD_RECORD_TYPES = new Set<StoreRecord['type']>([
   'heads',
   'read',
@@ -58,7 +64,10 @@ const OUTBOX_RECORD_TYPES = new Set<StoreRecord['type']>([
  * the cluster.
  */
 const KEY_REQUESTS_MAX = 4
-/** The encryption module loads once the list is there, or this long after the backlog if the list is slow. */
+/**
+ * The encryption module is loaded once the conversation list has arrived, or this long after the
+ * backlog if the list is slow.
+ */
 const MODULE_DELAY_MS = 2_000
 
 export interface EngineListener {
@@ -85,29 +94,47 @@ export class Engine {
   #token = ''
   #outboxDirty = true
   #running: Promise<void> | undefined
-  /** The encrypted conversations whose messages wait in the outbox until their backlog is decrypted. */
+  /**
+   * The encrypted conversations whose outgoing messages are held in the outbox until the
+   * conversation's backlog has been decrypted.
+   */
   #behind = new Set<ConversationId>()
   #stopped = false
   #timer: ReturnType<typeof setTimeout> | undefined
-  /** Reloaded from the store after a failed batch. */
+  /**
+   * The device's encryption state. It is discarded when a batch fails, and then reloaded from the
+   * store.
+   */
   #keys: Keys | undefined
   /** The backlog has been delivered, so keys that are still missing must be requested. */
   #caughtUp = false
   #keyRequestsInFlight = 0
   readonly #keyResponses: { request: NumberedRequest; response: KeyResponse }[] = []
   readonly #keyCalls = new KeyCalls()
-  /** When the keys were last asked for requests, by the monotonic clock. */
+  /** When the engine last asked `#keys` which requests it needs to send, by the monotonic clock. */
   #keysFinishedAt = 0
-  /** When key work has its next turn even if events are waiting. The first event after a turn sets it. */
+  /**
+   * The time at which pending encryption work runs next, even if other events are waiting. It is
+   * set when the first event is handled after the previous turn of that work.
+   */
   #keyTurnAt = Infinity
-  /** Encrypted conversations that the keys may not know yet. */
+  /** Encrypted conversations that `#keys` may not know about yet. */
   readonly #encrypted: Conversation[] = []
-  /** What the cluster said on the last connection; undefined before the first. */
+  /**
+   * Whether the cluster forbids encryption, as it reported on the last connection. Undefined before
+   * the first connection.
+   */
   #isEncryptionForbidden: boolean | undefined
-  /** The first screen is there, or has had its time, so a download no longer competes with it. */
+  /**
+   * Whether the data for the first screen has arrived, or the wait for it has timed out. From then
+   * on, downloading the encryption module cannot delay that data.
+   */
   #hasFirstScreen = false
   #moduleTimer: ReturnType<typeof setTimeout> | undefined
-  /** The code of the last failure to load the module that the application was told of. */
+  /**
+   * The error code that was last reported to the application for a failure to load the encryption
+   * module.
+   */
   #reportedFailure: string | undefined
   readonly #backup: BackupSync
   readonly #unansweredReads = new UnansweredReads()
@@ -166,14 +193,16 @@ export class Engine {
     this.dispatch({ kind: 'tick' })
   }
 
-  /** Whether the user can have no use for the encryption module, as far as the device knows. */
+  /** Whether, as far as this device knows, the user has no need for the encryption module. */
   #isEncryptionUnused(keys: Keys): boolean {
     return this.#isEncryptionForbidden === true && !keys.hasEncrypted && !keys.keyring.isWanted
   }
 
   /**
-   * Loads the encryption module if anything waits for it. Otherwise that happens after the first screen,
-   * so that this device publishes a key package with which others can add it.
+   * Loads the encryption module if anything is waiting for it, or otherwise after the first screen.
+   *
+   * Even a device that does not need the module yet must publish a key package, so that others can
+   * add the device to encrypted conversations.
    */
   #loadModuleIfDue(keys: Keys): void {
     const isAwaited = !this.#keyCalls.isEmpty || (!keys.canReceive && !this.#decryption.isEmpty)
@@ -183,7 +212,8 @@ export class Engine {
 
   #onModuleLoaded(): void {
     const failure = this.#keys?.keyring.failure
-    // A runtime without encryption is no error, until a call needs it.
+    // If the runtime does not support encryption, that is only reported as an error once a call
+    // needs encryption.
     const isExpected = failure?.code === 'crypto_unavailable' && !failure.retryable
     if (failure && !isExpected && failure.code !== this.#reportedFailure && !this.#stopped)
       this.listener.onError(failure)
@@ -193,7 +223,8 @@ export class Engine {
 
   /** Runs a call of the encryption module, and resolves once its effects are stored. */
   callKeys(call: KeyCall): Promise<KeyResult> {
-    // Looking at the list of devices must not cost a download where nothing is encrypted.
+    // If nothing is encrypted, looking at the list of devices must not trigger a download of the
+    // encryption module.
     if (call.method === 'observeDevices' && this.#keys && this.#isEncryptionUnused(this.#keys))
       return Promise.resolve({ value: undefined })
     const result = this.#keyCalls.add(call)
@@ -252,7 +283,7 @@ export class Engine {
       try {
         await this.#processBatch()
       } catch (error) {
-        // Nothing unrecorded was confirmed, so a new connection delivers it again.
+        // Nothing from the failed batch has been confirmed, so a new connection delivers it again.
         this.listener.onError(error)
         this.#keys?.keyring.close()
         this.#keys = undefined
@@ -261,7 +292,8 @@ export class Engine {
         this.#decryption.clear()
         this.#outboxDirty = true
         this.#disconnect()
-        // Later frames would advance the cursors past what was not recorded.
+        // Drop the queued frames. Handling them would advance the cursors past the messages that
+        // the failed batch did not store.
         this.#events = this.#events.filter((event) => event.kind !== 'frame')
         this.#events.push({ kind: 'closed', code: 0 })
         await new Promise((resolve) => setTimeout(resolve, STORE_RETRY_DELAY_MS))
@@ -288,7 +320,10 @@ export class Engine {
     return this.#keyResponses.length > 0 || canDecrypt || keys.keyring.hasWork
   }
 
-  /** Other users decide what key work costs, so it takes turns with everything else. */
+  /**
+   * Whether pending encryption work should run now. Other users can make that work expensive, so it
+   * takes turns with the handling of other events.
+   */
   get #isKeyTurnDue(): boolean {
     return (
       this.#hasKeyWork &&
@@ -297,7 +332,10 @@ export class Engine {
     )
   }
 
-  /** Handles key responses for one turn, and returns one turn of the frames that waited for decryption. */
+  /**
+   * Runs one turn of encryption work. Handles responses to key requests for one time slice, then
+   * returns as many of the frames that waited for decryption as fit in one time slice.
+   */
   async #takeKeyTurn(keys: Keys): Promise<ServerFrame[]> {
     const end = monotonicNow() + TURN_MS
     while (this.#keyResponses.length > 0 && monotonicNow() < end) {
@@ -393,7 +431,10 @@ export class Engine {
     if ([...this.#behind].some((id) => !this.#isBehind(id, keys))) this.#outboxDirty = true
   }
 
-  /** Returns the event that gives the core the outbox, unless that has to be loaded again first. */
+  /**
+   * Loads the outbox and returns the event that passes it to the core. Returns no event if the
+   * outbox changed in the process and has to be loaded again.
+   */
   async #loadOutbox(keys: Keys): Promise<CoreEvent[]> {
     const { messages, ops } = await this.store.outbox()
     const dropped = messages.some(({ relation }) => relation)
@@ -410,14 +451,16 @@ export class Engine {
   }
 
   /**
-   * Returns the handshakes and the queued messages that can be sent now. If it fails a message
-   * instead, the outbox has to be loaded again, and it returns undefined.
+   * Returns the handshakes and the queued messages that can be sent now. Returns undefined if a
+   * message was marked as failed, in which case the caller has to load the outbox again.
    */
   async #sendable(messages: OutgoingMessage[], keys: Keys): Promise<OutgoingMessage[] | undefined> {
     const waiting = messages.filter(({ failed }) => !failed)
     const rows = await this.store.someConversations(waiting.map(({ conversation }) => conversation))
     const requests = await this.store.keys.requests()
-    // A request that was cancelled since the outbox was read has failed some of these messages.
+    // A request for encryption may have been cancelled since the outbox was read, and the
+    // cancellation may have marked some of these messages as failed. If so, the outbox must be
+    // reloaded.
     const cancelled = requests.filter(({ isCancelled }) => isCancelled)
     if (cancelled.length > 0 && waiting.length > 0 && (await this.#hasFailedSince(waiting))) {
       this.#outboxDirty = true
@@ -425,7 +468,9 @@ export class Engine {
     }
     await keys.handleRequests(requests)
     const sendable = await keys.sendable(messages, rows)
-    // The cluster refuses the others, but it never sees a message that waits for keys.
+    // Mark as failed the messages that wait for keys which will never arrive. Normally the cluster
+    // refuses a message that cannot be sent, but a message that waits for keys never reaches the
+    // cluster.
     const entries = rows.flatMap(({ id, left, encryptionRefused }) => {
       const own = () => waiting.filter(({ conversation }) => conversation === id)
       if (left && !keys.canSend(id) && !keys.isUndecided(id)) return failAll(own(), NOT_A_MEMBER)
@@ -462,8 +507,11 @@ export class Engine {
   }
 
   /**
-   * Every read confirmation passes here, after the batch's messages are stored. A new one gets its unreadable
-   * ranges. One that repeats an earlier reading becomes a confirmation of delivery only.
+   * Prepares the batch's read confirmations, after its messages are stored. Every read confirmation
+   * passes through here.
+   *
+   * If a confirmation reports a new read, this adds the ranges of messages that the device could
+   * not decrypt. If it only repeats an earlier read, this turns it into a confirmation of delivery.
    */
   async #prepareReadConfirmations(actions: Action[], events: CoreEvent[]): Promise<void> {
     const justRead = new Set(
@@ -474,8 +522,9 @@ export class Engine {
         continue
       const { frame } = action
       const row = await this.store.conversation(frame.conversation)
-      // The core repeats its confirmations on each new connection. The user has read nothing then, but the
-      // cluster would remove their mark that the conversation is unread, which another device may have set.
+      // The core repeats its confirmations on each new connection, even if the user has read
+      // nothing new. Meanwhile, another device may have marked the conversation as unread. If the
+      // repeated confirmation were sent as a read, it would remove that mark.
       const keepsMark = row?.markedUnread && !justRead.has(frame.conversation)
       if (keepsMark || frame.seq <= (row?.acknowledgedRead ?? 0)) {
         frame.read = false
@@ -501,7 +550,8 @@ export class Engine {
         return frame
       case 'welcome':
         this.#isEncryptionForbidden = frame.encryptionForbidden ?? false
-        // The download may have failed while the device was offline.
+        // Retry loading the encryption module. Its download may have failed while the device was
+        // offline.
         if (keys.keyring.failure?.retryable) keys.keyring.load()
         return frame
       default:
@@ -510,8 +560,8 @@ export class Engine {
   }
 
   /**
-   * Encrypts the batch's first-attempt sends and returns its records. A ciphertext is reused until
-   * the node responds.
+   * Encrypts the messages that this batch sends for the first time, and returns the batch's store
+   * records. Retries reuse the same ciphertext until the node responds.
    */
   async #encryptSends(actions: Action[], keys: Keys): Promise<StoreRecord[]> {
     const entries = actions.flatMap((action) => (action.type === 'record' ? [action.entry] : []))
@@ -526,7 +576,8 @@ export class Engine {
         await keys.onRefused(entry.id, entry.conversation, entry.problem)
     }
     if (handshakes.length > 0) entries.push({ type: 'messages', messages: handshakes })
-    // A node that answers a request before it is sent can put several attempts of one message in a batch.
+    // One batch can contain several attempts to send the same message. That happens if a node
+    // answers a request before the client has actually sent it.
     const untried = new Set(entries.flatMap((entry) => (entry.type === 'tried' ? entry.id : [])))
     const undone = new Set<string>()
     for (const [at, action] of [...actions.entries()].reverse()) {
@@ -539,7 +590,8 @@ export class Engine {
         entries.push({ type: 'encrypted', id: message.id, sealed })
         message.sealed = sealed
       } else {
-        // The keys changed since it was queued: undo the attempt and requeue it.
+        // The conversation's keys have changed since the message was queued, so undo the attempt
+        // and queue the message again.
         undone.add(message.id)
         actions.splice(at, 1)
         message.tried = false
@@ -560,7 +612,8 @@ export class Engine {
   async #runKeyRequest(request: NumberedRequest, keys: Keys): Promise<void> {
     this.#keyRequestsInFlight += 1
     const response = await this.rest.executeKeyRequest(request, this.me)
-    // The conversation may be gone, and its messages would then wait forever.
+    // The refusal may mean that the conversation no longer exists. Fetch its list entry to find
+    // out, or its queued messages would wait for keys forever.
     if (response.kind === 'refused' && (request.kind === 'groupInfo' || request.kind === 'roster'))
       this.#list.fetchEntry(request.id, 'changed')
     this.#keyRequestsInFlight -= 1
@@ -629,7 +682,8 @@ export class Engine {
       // Refresh the token, if due, at the node that responded.
       const session = await this.rest.session(conn.origin)
       const resume = await this.store.resumeToken()
-      // Another device's session gets its own engine.
+      // Use the connection only if the session still belongs to this engine's device. A session of
+      // another device gets a new engine.
       if (session?.device === this.session.device && !this.#stopped)
         this.#attach(conn, session, resume)
       else conn.close()
@@ -646,7 +700,9 @@ export class Engine {
   #attach(conn: Connection, session: Session, resume: string): void {
     this.#token = session.access
     this.#opened.push(conn)
-    // Behind its successor's `opened`, a frame would overtake those that the decryption queue forgets there.
+    // Ignore this connection's frames once the `opened` event of the next connection is queued.
+    // When that event is handled, the decryption queue drops the frames that it holds. A frame from
+    // this connection that was handled after that would be processed ahead of the dropped frames.
     conn.onFrame = (frame) => {
       if (conn === this.#conn && this.#opened.length === 0) this.dispatch({ kind: 'frame', frame })
     }
@@ -670,7 +726,9 @@ export class Engine {
   async #refreshToken(): Promise<void> {
     const session = await this.rest.session().catch(() => undefined)
     if (session?.device !== this.session.device) return
-    // A connection ends with an issuer's token, but outlives the access token of a session.
+    // If the token comes from an external issuer, the connection ends when the token expires, so
+    // send the new token to the node. A session's access token needs no such update, because the
+    // connection stays open after that token expires.
     if (!session.refresh && session.access !== this.#token) {
       this.#token = session.access
       const { access: token, installation } = session
@@ -683,11 +741,15 @@ export class Engine {
     work.catch((error: unknown) => this.listener.onError(error))
   }
 
-  /** Fetches what a batch shows to be missing from the list, and closes the gaps that it has filled. */
+  /**
+   * Runs after a batch is stored. Fetches the conversation list entries that the batch shows to be
+   * missing, and closes the gaps that the batch has filled.
+   */
   async #onRecorded(entries: StoreRecord[], updates: StoreUpdate[]): Promise<void> {
     if (updates.some(setsGroupRetention)) this.#list.onRetentionChanged()
     for (const { type, event } of updates) {
-      // During the backlog, the list's changes have these.
+      // Fetch the list entry of a new conversation. That is not needed while the backlog is being
+      // delivered, because the list changes that are fetched on connecting include the entry.
       if (type === 'conversation' && event.type === 'added' && this.#caughtUp)
         this.#list.fetchEntry(event.conversation.id, 'joined')
     }
@@ -717,13 +779,15 @@ export class Engine {
   }
 
   #onChange({ conversation, by, what }: Change): void {
-    // The backend can set permissions or tags together with the name, which is reported only as `renamed`.
+    // The backend can set a group's permissions or tags together with its name. Such a change is
+    // reported only as `renamed`, so a rename by the backend may hide other updates.
     const isRenamedByBackend =
       what.kind === 'renamed' && conversation === deriveConversationId(this.me, group(by))
     const isOwnRole = what.kind === 'role' && what.member === this.me
     if (what.kind === 'added' && what.members.includes(this.me))
       this.#list.fetchEntry(conversation, 'joined')
-    // Only the entry says what the user may do now, and which lists the group belongs to.
+    // Fetch the conversation's list entry. The change itself does not say what the user may do now,
+    // or which lists the group belongs to.
     else if (what.kind === 'updated' || isRenamedByBackend || isOwnRole)
       this.#list.fetchEntry(conversation, 'changed')
     else if (!('seq' in what)) this.#list.onEntryChanged(conversation)
@@ -752,7 +816,10 @@ export class Engine {
       if (!markedUnread) this.dispatch({ kind: 'read', conversation: id, seq: read })
   }
 
-  /** Lets the core confirm across a head once each unread message before it is stored. */
+  /**
+   * Tells the core that a conversation's gap is closed once every unread message before the head is
+   * stored. The core can then confirm messages past that head.
+   */
   async #closeGaps(rows: Conversation[]): Promise<void> {
     for (const { id, read, first } of rows) {
       const seq = this.#core.gapBefore(id)
@@ -763,13 +830,15 @@ export class Engine {
   }
 
   #checkHistoryEnd(conversation: ConversationId, known: number, reported: number): void {
-    // The node lags, or the cluster was restored and has lost messages. A page shows which.
+    // If the node reports fewer messages than this device knows, either the node lags or the
+    // cluster was restored and has lost messages. Fetch a page to find out which.
     if (known > reported) this.dispatch({ kind: 'fetch', conversation, before: known + 1 })
   }
 
   async #upload(message: OutgoingMessage): Promise<void> {
     const problem = await this.#uploader.upload(message, () => {
-      // The keys may not be loaded yet, and a handshake may have ended them since the previous file.
+      // It may be unknown whether to encrypt this file. The keys may not be loaded yet, or a
+      // handshake may have invalidated them since the previous file was uploaded.
       const isEncrypted = this.#keys?.encryptsFiles(message.conversation)
       if (isEncrypted === undefined) throw new SynodError(KEYS_PENDING)
       return isEncrypted
@@ -790,7 +859,10 @@ const NOT_STORED = localProblem('unavailable', 'This device could not store the 
   retryable: true,
 })
 
-/** Returns the records that fail waiting messages of one conversation, which must be its last. */
+/**
+ * Returns the records that fail these waiting messages. They must be the last queued messages of a
+ * single conversation.
+ */
 function failAll(messages: OutgoingMessage[], problem: Problem): StoreRecord[] {
   const entries: StoreRecord[] = messages.map(({ id, tried }) => ({
     type: 'failed',
@@ -805,7 +877,8 @@ function failAll(messages: OutgoingMessage[], problem: Problem): StoreRecord[] {
 
 function changesUnread(entry: StoreRecord): boolean {
   if (entry.type === 'messages') return !entry.page
-  // An edit can add or remove mentions, which are all that counts at the level `mentions`.
+  // An edit can change the unread count, because it can add or remove mentions. At the notification
+  // level `mentions`, only messages with a mention count as unread.
   if (entry.type === 'changes')
     return entry.changes.some(({ what }) => what.kind === 'deleted' || what.kind === 'edited')
   return UNREAD_RECORD_TYPES.has(entry.type)
@@ -823,7 +896,10 @@ function setsGroupRetention({ type, event }: StoreUpdate): boolean {
   )
 }
 
-/** Returns how many events the next batch has. It ends before an `opened`, so that its frames go to the connection they are meant for. */
+/**
+ * Returns the number of events in the next batch. A batch ends before an `opened` event, so that
+ * the frames which the batch sends go to the old connection that they are meant for.
+ */
 function batchLength(events: CoreEvent[]): number {
   let messages = 0
   for (const [at, event] of events.entries()) {

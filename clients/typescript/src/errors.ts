@@ -57,7 +57,10 @@ export function invalid(field: string, detail: string): SynodError {
   return new SynodError(localProblem('invalid_request', `\`${field}\` ${detail}.`, { field }))
 }
 
-/** It counts as a lost response, since a proxy may have sent it. */
+/**
+ * Returns the error for an invalid response. The response may have come from a proxy instead of the
+ * node, so it is treated as a lost response: the outcome of the request is unknown.
+ */
 export function invalidResponse(cause?: unknown): SynodError {
   return new SynodError(
     localProblem('unavailable', 'The server sent an invalid response.', {

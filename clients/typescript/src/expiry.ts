@@ -1,17 +1,24 @@
-// Removes a group's expired messages from the device while it stays connected.
+// Removes a group's expired messages from the device while the device stays connected.
 //
-// No frame reports their expiry; only the conversation list does. So its changes are fetched at an
-// interval that suits the retention period. The local clock never decides: if it were wrong, the device
-// would delete messages that still exist, also from the key backup. A direct conversation needs none
-// of this, because its messages expire as ordinary deletions.
+// No frame reports that a group's messages have expired; only the conversation list does. So this
+// module fetches the list's changes at an interval that suits the retention period. It never uses
+// the local clock to decide what has expired. If that clock were wrong, the device would delete
+// messages that still exist, and would remove them from the key backup too. A direct conversation
+// needs none of this, because the expiry of its messages is reported as ordinary deletions.
 
 import type { Conversation } from './records.js'
 
 const INTERVAL_MS_MIN = 5_000
 const INTERVAL_MS_MAX = 3_600_000
-/** A message outlasts its period on a connected device by about this fraction of the period. */
+/**
+ * The fetch interval as a fraction of the retention period. A connected device keeps an expired
+ * message for about this long.
+ */
 const INTERVAL_FRACTION = 1 / 60
-/** A new period expires existing messages within seconds. This many fetches follow it at short intervals. */
+/**
+ * After the retention period changes, existing messages expire within seconds. So the list is then
+ * fetched this many times at short intervals.
+ */
 const FETCHES_AFTER_CHANGE = 3
 
 function intervalOf({ peer, left, retention }: Conversation): number {
@@ -26,7 +33,9 @@ export class ExpiryTimer {
   #earlyFetches = 0
   #stopped = false
 
-  /** `fetchList` must lead to `onListFetched`, now or after a reconnect. */
+  /**
+   * Each call of `fetchList` must result in a call of `onListFetched`, now or after a reconnect.
+   */
   constructor(
     private readonly conversations: () => Promise<Conversation[]>,
     private readonly fetchList: () => void,
@@ -36,7 +45,10 @@ export class ExpiryTimer {
     this.#schedule(rows, 0)
   }
 
-  /** Further entries were stored, whose periods may be shorter. */
+  /**
+   * Called when more list entries were stored. Their retention periods may be shorter than those
+   * seen so far.
+   */
   onEntriesFetched(rows: Conversation[]): void {
     if (rows.some((row) => intervalOf(row) < this.#delay)) this.#schedule(rows, 0)
   }
@@ -51,10 +63,12 @@ export class ExpiryTimer {
     clearTimeout(this.#timer)
   }
 
-  /** `waitedMs` have passed since the last fetch. */
+  /**
+   * Sets the timer for the next check. `waitedMs` is the time that has passed since the last fetch.
+   */
   #schedule(rows: Conversation[], waitedMs: number): void {
     clearTimeout(this.#timer)
-    // The jitter keeps a channel's members from fetching at once.
+    // The jitter keeps the members of a channel from all fetching at the same time.
     const delay =
       this.#earlyFetches > 0
         ? INTERVAL_MS_MIN * (0.5 + Math.random())

@@ -1,4 +1,5 @@
-// Decides whether the shared connection is in the background, which it is only if every tab is.
+// Decides whether the connection that all tabs share is in the background. That is the case only if
+// every tab is in the background.
 //
 // A tab in the foreground holds a Web Lock with a unique name, and announces it on a broadcast
 // channel. The leader tab looks for such a lock and waits for its release. The browser releases the
@@ -108,5 +109,8 @@ export class Foreground {
   }
 }
 
-/** A call for a Web Lock fails only if it was aborted or the page is being unloaded. */
+/**
+ * Ignores the failure of a Web Locks call. Such a call fails only if it was aborted or the page is
+ * being unloaded.
+ */
 function ignoreUnloading(): void {}

@@ -1,8 +1,9 @@
 // Forwarding: turns a received message into the content of a new one.
 //
-// An asset is shared only between plaintext conversations. Any other file is downloaded and queued
-// like a new one, so the outbox uploads it with a fresh key or with none. A file's key therefore
-// never leaves its conversation, and the cluster cannot link an encrypted copy to its original by id.
+// The copy refers to the same uploaded asset as the original only if both conversations are
+// plaintext. Otherwise the file is downloaded and queued like a new file, so the outbox uploads it
+// with a fresh key, or unencrypted. A file's key therefore never leaves its conversation, and the
+// cluster cannot link an encrypted copy to its original by id.
 
 import { invalid } from './errors.js'
 import { isEncryptedFile, mediaInfo } from './files/uri.js'
@@ -19,15 +20,24 @@ import {
 const FORWARDED_FIELD = 'synod.forwarded'
 
 export interface ForwardOptions {
-  /** The copy's custom data. That of the original is not copied, since it may be private to its conversation. */
+  /**
+   * The custom data for the copy. The original's custom data is not copied, since it may be private
+   * to the original conversation.
+   */
   custom?: CustomData
   /** Defaults to a random id. */
   messageId?: string
-  /** Cancels the call until the copy is queued. It then rejects with the signal's reason. */
+  /**
+   * Cancels the call, which then rejects with the signal's reason. It has no effect once the copy
+   * is queued.
+   */
   signal?: AbortSignal
 }
 
-/** Whether the sender labelled the message as forwarded. The original's author is not named: nothing could prove it. */
+/**
+ * Whether the sender labelled the message as forwarded. A forwarded message does not name the
+ * original's author, because nothing could prove who that was.
+ */
 export function isForwarded({ custom }: { custom?: CustomData | undefined }): boolean {
   return custom?.[FORWARDED_FIELD] === true
 }
@@ -37,7 +47,10 @@ export function canForward(message: Message): boolean {
   return isReadable(message) && (message.text !== '' || message.uris.length > 0)
 }
 
-/** Returns the content of a copy of `message` for `target`, which is undefined if this device does not know it yet. */
+/**
+ * Returns the content for a copy of `message` that is to be sent to the conversation `target`.
+ * `target` is undefined if this device does not know that conversation yet.
+ */
 export async function forwardedContent(
   message: Message,
   target: Conversation | undefined,
@@ -55,7 +68,7 @@ export async function forwardedContent(
   for (const uri of message.uris) {
     const asset = assetId(uri)
     if (!asset) {
-      // A fragment may be a file's key.
+      // In an encrypted message, the URI's fragment may be a file's key, so it is not copied.
       const link = message.encryption ? uri.split('#')[0]! : uri
       files.push({ name: link, type: '', size: 0, uri: link })
       continue

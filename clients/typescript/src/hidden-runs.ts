@@ -1,10 +1,17 @@
-// The runs of hidden messages that a timeline has found, such as edits and reactions. Its window leaves
-// them out and does not count them, so a run of any length costs two messages: its first and its last.
+// Tracks the runs of consecutive hidden messages, such as edits and reactions, that a timeline has
+// found.
+//
+// The timeline's window, which is the range of messages that it loads, skips the inside of each
+// run. So a run of any length takes up only two places in the window: its first message and its
+// last.
 
 import type { Conversation, Message, SeqRange } from './records.js'
 import { CHUNK_ROWS } from './tables.js'
 
-/** A shorter run stays in the window, since each range that is left out costs a request to the storage. */
+/**
+ * The shortest run that the window skips. Skipping a shorter run is not worthwhile, since each
+ * skipped range costs an extra request to the storage.
+ */
 const RUN_MESSAGES_MIN = 8
 /** The most chunks that one call reads in each direction to find the end of a run. */
 const CHUNKS_MAX = 10
@@ -16,12 +23,15 @@ export interface RunSource {
 }
 
 export class HiddenRuns {
-  /** What the window leaves out, ascending. */
+  /** The ranges of messages that the window leaves out, in ascending order. */
   skipped: SeqRange[] = []
   #delivered = 0
   #last = 0
 
-  /** Returns the index of a message in the history without the skipped ones. A skipped one has that of the next. */
+  /**
+   * Returns the index of a message in the history, not counting skipped messages. A skipped message
+   * has the index of the next one that is not skipped.
+   */
   indexOf(seq: number): number {
     return this.skipped.reduce(
       (index, { first, last }) => index - Math.max(0, Math.min(seq, last + 1) - first),
@@ -42,7 +52,13 @@ export class HiddenRuns {
     return this.seqAt(this.indexOf(seq) + count)
   }
 
-  /** @internal Forgets the runs that a delivery may have decrypted, or all after a rewritten history. Returns whether there were any. */
+  /**
+   * @internal Forgets the runs that may be out of date. Returns whether any run was forgotten.
+   *
+   * A delivery may have decrypted messages in a run, which can change whether they are hidden. So a
+   * run is forgotten if it overlaps the messages delivered since the last call. All runs are
+   * forgotten if the history was rewritten.
+   */
   invalidate({ announced = 0, last }: Conversation): boolean {
     const count = this.skipped.length
     const from = this.#delivered
@@ -54,13 +70,19 @@ export class HiddenRuns {
     return this.skipped.length < count
   }
 
-  /** Forgets the runs outside a window, once there are more than `count`. */
+  /**
+   * If more than `count` runs are recorded, forgets those outside the window that `from` and
+   * `until` delimit.
+   */
   prune(count: number, from: number, until: number): void {
     if (this.skipped.length > count)
       this.skipped = this.skipped.filter(({ first, last }) => last + 1 >= from && first <= until)
   }
 
-  /** Records the long runs among a window's ascending `messages`. Returns whether there were any. */
+  /**
+   * Records the long runs of hidden messages in `messages`, which are a window's messages in
+   * ascending order. Returns whether it found any.
+   */
   async collect(messages: Message[], source: RunSource): Promise<boolean> {
     const runs: (SeqRange & { count: number })[] = []
     for (const { seq } of messages.filter((message) => source.isHidden(message))) {
@@ -94,7 +116,10 @@ export class HiddenRuns {
   }
 }
 
-/** Follows a run from `seq` through the stored messages, and returns the furthest one that it reached. */
+/**
+ * Follows a run of hidden messages from `seq` through the stored messages. Returns the seq of the
+ * furthest message of the run that it reached.
+ */
 async function findEnd(source: RunSource, seq: number, direction: 1 | -1): Promise<number> {
   for (let chunks = 0; chunks < CHUNKS_MAX; chunks += 1) {
     const start = seq

@@ -6,9 +6,16 @@ import type { Network } from './network.js'
 import { throwIfAborted } from './runtime.js'
 
 export const REQUEST_TIMEOUT_MS = 10_000
-/** Custom data has 48 levels, within a few of the response. */
+/**
+ * The deepest nesting allowed in a response. Custom data can have 48 levels, and starts a few
+ * levels below the top of the response.
+ */
 const JSON_DEPTH_MAX = 64
-/** Parsed, a value of two bytes takes a hundred. A page that is full of custom data has fewer. */
+/**
+ * The most JSON values allowed in a response. This limits memory use: a value that is two bytes of
+ * text takes a hundred bytes once it is parsed. Even a page that is full of custom data stays below
+ * it.
+ */
 const JSON_VALUES_MAX = 1_000_000
 /** The fields of responses that hold a name which a user chose. */
 const NAME_FIELDS = new Set(['name', 'displayName', 'deviceName'])
@@ -20,7 +27,10 @@ export function parseOrigin(url: string): string {
   return new URL(url).origin
 }
 
-/** Encodes an id as one segment of a path. A URL cannot express `.` and `..`. */
+/**
+ * Encodes an id as one segment of a URL path. Throws for the ids `.` and `..`, which a URL cannot
+ * express as a segment.
+ */
 export function pathSegment(field: string, id: unknown): string {
   if (typeof id !== 'string' || /^\.{0,2}$/.test(id)) throw invalid(field, 'must be an id')
   return encodeURIComponent(id)
@@ -29,7 +39,7 @@ export function pathSegment(field: string, id: unknown): string {
 /** The most users that one request adds to a channel. */
 const MEMBER_BATCH_MAX = 1_000
 
-/** Splits a list of users into the lists of one or more requests. */
+/** Splits a list of users into one or more batches, each small enough for one request. */
 export function memberBatches(members: string[]): string[][] {
   const count = Math.max(1, Math.ceil(members.length / MEMBER_BATCH_MAX))
   return Array.from({ length: count }, (_, at) =>
@@ -38,11 +48,11 @@ export function memberBatches(members: string[]): string[][] {
 }
 
 export interface FetchOptions {
-  /** How long the response may make no progress. */
+  /** The request times out if the response makes no progress for this long. */
   timeoutMs?: number
   /** Return after the headers, instead of reading the whole body first. */
   isStream?: boolean
-  /** A longer body fails the request. */
+  /** The request fails if the response body is longer than this. */
   bytesMax?: number
 }
 
@@ -86,7 +96,9 @@ export async function fetchResponse(
   }
 }
 
-/** Failures of Node.js that precede the request, which therefore had no effect. */
+/**
+ * The codes of Node.js errors that occur before the request is sent. Such a request had no effect.
+ */
 const CONNECT_ERROR_CODES = ['ECONNREFUSED', 'ENOTFOUND', 'EAI_AGAIN', 'UND_ERR_CONNECT_TIMEOUT']
 
 export function unreachable(cause: unknown): SynodError {
@@ -104,8 +116,9 @@ export function unreachable(cause: unknown): SynodError {
 }
 
 /**
- * Reads a JSON body, bounds the names in it, and passes it to `convert`. A body that is malformed or too
- * complex, or for which `convert` throws, counts as a lost response.
+ * Reads a JSON body, limits the length of the names in it, and passes it to `convert`.
+ *
+ * If the body is malformed or too complex, or if `convert` throws, the response is treated as lost.
  */
 export async function readJson<Body, Result = Body>(
   response: Response,
@@ -139,7 +152,10 @@ function checkComplexity(json: string): void {
   }
 }
 
-/** Changes `value` in place, apart from the application's custom data. */
+/**
+ * Limits the length of every user-chosen name in `value`, in place. The application's custom data
+ * is left unchanged.
+ */
 function boundNames(value: unknown): void {
   if (typeof value !== 'object' || value === null) return
   if (Array.isArray(value)) return value.forEach(boundNames)
@@ -149,7 +165,10 @@ function boundNames(value: unknown): void {
   }
 }
 
-/** Reads a problem document. Any other body, such as a proxy's, is retryable if the status is 5xx. */
+/**
+ * Converts an error response to an error. The body is normally a problem document. If it is not,
+ * for example because a proxy sent it, the error is retryable if the status is 5xx.
+ */
 export async function readError(response: Response): Promise<SynodError> {
   const { status } = response
   const requestId = response.headers.get('x-request-id') ?? undefined
@@ -173,7 +192,7 @@ export async function readError(response: Response): Promise<SynodError> {
   const { code, field, line } = found
   const detail = boundText(found.detail)
   const retryAfter = boundCount(found.retry_after_ms, TIMER_MS_MAX)
-  // A retry queries the upload's offset first.
+  // `offset_mismatch` is retryable, because a retry first queries the upload's current offset.
   const retryable = found.retryable || code === 'offset_mismatch'
   return new SynodError({
     code,

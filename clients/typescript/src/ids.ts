@@ -55,9 +55,12 @@ export function fromHex(text: string): Uint8Array<ArrayBuffer> {
 }
 
 /**
- * Generates the id of a message or operation, reused for all its attempts: a UUIDv7 (RFC 9562)
- * without dashes. Its timestamp prefix makes ids arrive in order, which saves the nodes a duplicate
- * lookup. No id is a secret: each counts only together with its authenticated user.
+ * Generates the id of a message or operation. All attempts to send it reuse this id. The id is a
+ * UUIDv7 (RFC 9562) without dashes.
+ *
+ * Because an id starts with a timestamp, ids arrive at the nodes in ascending order, which saves
+ * the nodes a lookup for duplicates. Ids need not be secret, because an id is only meaningful
+ * together with its authenticated user.
  */
 export function generateId(): string {
   const id = nonSecretRandomBytes(16)
@@ -89,8 +92,10 @@ export function deriveConversationId(me: string, peer: Peer): ConversationId {
 }
 
 /**
- * @internal Returns the device that an installation is for a user who signs in with an issuer's token
- * (docs/reference/authentication.md, Devices). Zero is no device's id, so it becomes one.
+ * @internal Derives the device id of an installation, for a user who signs in with an issuer's
+ * token (docs/reference/authentication.md, Devices).
+ *
+ * Zero is not a valid device id, so a result of 0 is replaced by 1.
  */
 export function deriveDeviceId(user: string, installationId: string): string {
   const hash = hashNames('synod/installation/1', [user, installationId])
@@ -98,9 +103,11 @@ export function deriveDeviceId(user: string, installationId: string): string {
 }
 
 /**
- * @internal Throws unless `id` is that of the conversation between `user` and `peer`. A node sends both
- * the id and the names. If they could differ, it could show what it likes under the name of a verified
- * contact, since the keys are found by the id.
+ * @internal Throws unless `id` is the id of the conversation between `user` and `peer`.
+ *
+ * A node sends both a conversation's id and the names of its participants. The client looks up the
+ * encryption keys by the id, but shows the names. Without this check, a node could make any content
+ * appear under the name of a verified contact.
  */
 export function checkDerivedId(id: ConversationId, user: string, peer: Peer): void {
   if (id !== deriveConversationId(user, peer))
@@ -115,7 +122,10 @@ function composeId(slot: number, hash: Uint8Array): ConversationId {
   return toHex(Uint8Array.of(slot >> 8, slot & 255, ...hash.subarray(2, 16)))
 }
 
-/** Hashes the names with length prefixes, so that different lists never encode alike. */
+/**
+ * Hashes the names, each with a length prefix, so that two different lists never have the same
+ * encoding.
+ */
 function hashNames(domain: string, names: string[]): Uint8Array {
   const parts = [...utf8.encode(domain)]
   for (const name of names) {

@@ -1,5 +1,7 @@
-// Invitations to groups and channels. An invitation is a signed token that the cluster does not
-// store or list, so this device remembers those that it created, to show and revoke them later.
+// Invitations to groups and channels.
+//
+// An invitation is a signed token that the cluster does not store or list. So this device remembers
+// the invitations that it created, in order to show and revoke them later.
 
 import { localProblem, SynodError } from './errors.js'
 import { group, type Peer } from './ids.js'
@@ -22,7 +24,10 @@ export interface InvitationPreview {
 const REMEMBERED_MAX = 500
 const TOKEN = /^[\w-]{1,2000}\.[\w-]{86}$/
 
-/** Calls with a token reject with `no_such_invitation` if it is malformed or altered. */
+/**
+ * The calls for invitations. A call that takes a token rejects with `no_such_invitation` if the
+ * token is malformed or altered.
+ */
 export class Invitations {
   /** @internal */
   constructor(
@@ -31,7 +36,10 @@ export class Invitations {
     private readonly onJoined: (groupId: string) => Promise<unknown>,
   ) {}
 
-  /** Creates an invitation that lasts a week by default, and 30 days at most. Needs an owner or admin. */
+  /**
+   * Creates an invitation that lasts a week by default, and 30 days at most. The user must be an
+   * owner or admin.
+   */
   async create(groupId: string, { ttlSeconds }: { ttlSeconds?: number } = {}): Promise<Invitation> {
     const path = `${groupPath(groupId)}/invitations`
     const { token, expiresAt } = await this.rest.call<{ token: string; expiresAt: string }>(
@@ -53,7 +61,10 @@ export class Invitations {
     )
   }
 
-  /** Revokes an invitation of this user or, as an owner or admin, of anyone. Users who have accepted it stay. */
+  /**
+   * Revokes an invitation. Users can revoke their own invitations, and owners and admins can revoke
+   * anyone's. Users who have already accepted the invitation remain members.
+   */
   async revoke(token: string): Promise<void> {
     await this.rest
       .call('DELETE', `/v1/invitations/${checkToken(token)}`)
@@ -64,14 +75,17 @@ export class Invitations {
   }
 
   /**
-   * Tells where an invitation leads, without joining. Like `accept`, it rejects with `invitation_expired`,
-   * `invitation_revoked`, `inviter_not_allowed`, `banned`, or `not_allowed` if this user was removed since.
+   * Returns which group or channel an invitation is for, without joining it.
+   *
+   * Like `accept`, it rejects with `invitation_expired`, `invitation_revoked`,
+   * `inviter_not_allowed` or `banned`. It rejects with `not_allowed` if this user was removed after
+   * the invitation was created.
    */
   async preview(token: string): Promise<InvitationPreview> {
     return this.rest.call('GET', `/v1/invitations/${checkToken(token)}`)
   }
 
-  /** Joins the group or channel. It has no effect on a member. */
+  /** Joins the group or channel. It has no effect if the user is already a member. */
   async accept(token: string): Promise<Peer> {
     const { groupId } = await this.rest.call<{ groupId: string }>('POST', '/v1/invitations', {
       token: checkToken(token),
@@ -81,7 +95,10 @@ export class Invitations {
   }
 }
 
-/** A token comes from a link that anyone can write, and becomes part of an authenticated request's path. */
+/**
+ * Throws unless `token` has the format of an invitation. The token comes from a link that anyone
+ * can write, and it becomes part of the path of an authenticated request.
+ */
 function checkToken(token: string): string {
   if (typeof token === 'string' && TOKEN.test(token)) return token
   throw new SynodError(localProblem('no_such_invitation', 'This is not a complete invitation.'))

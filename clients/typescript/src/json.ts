@@ -2,7 +2,10 @@
 
 import { invalid } from './errors.js'
 
-/** Returns a value's built-in type, such as `Map`. Unlike `instanceof`, it also knows values of another realm. */
+/**
+ * Returns the name of a value's built-in type, such as `Map`. Unlike `instanceof`, this also works
+ * for values from another JavaScript realm.
+ */
 export function typeName(value: unknown): string {
   return Object.prototype.toString.call(value).slice(8, -1)
 }
@@ -24,7 +27,10 @@ const OPAQUE_TYPES = [
   'Set',
 ]
 
-/** Like `JSON.stringify`, but throws for bytes, streams and collections, which that turns into something else. */
+/**
+ * Like `JSON.stringify`, but throws for bytes, streams and collections, which `JSON.stringify`
+ * would silently turn into something else.
+ */
 export function toJson(field: string, value: unknown): string {
   return JSON.stringify(value, function (this: Record<string, unknown>, key, converted: unknown) {
     const original = this[key] // `Buffer.toJSON` has already replaced the argument.

@@ -8,8 +8,9 @@ import { openPicture } from './files/inspect.js'
 import { limitGraphemes } from './text.js'
 
 /**
- * The sender supplies it, so nothing proves that the page says this. Show it together with the host of
- * `url`, and only while the message's text has that link.
+ * A preview of a linked page. The sender supplies it, so nothing proves that it matches the page.
+ *
+ * Show it together with the host of `url`, and only while the message's text contains that link.
  */
 export interface LinkPreview {
   /** Starts with `http://` or `https://`. At most 2,048 bytes. */
@@ -25,7 +26,10 @@ export interface LinkPreview {
 const URL_LENGTH_MAX = 2_048
 const TEXT_LENGTH_MAX = 512
 const IMAGE_BYTES_MAX = 8 << 10
-/** The longer side of a thumbnail in pixels. The first that fits `IMAGE_BYTES_MAX` is used. */
+/**
+ * The sizes to try for the longer side of a thumbnail, in pixels. The first size whose result fits
+ * `IMAGE_BYTES_MAX` is used.
+ */
 const THUMBNAIL_SIDES = [192, 128, 64]
 const DATA_URL = /^data:(image\/(?:png|jpeg|webp));base64,([A-Za-z0-9+/]+={0,2})$/
 
@@ -38,12 +42,15 @@ export function decodeImage(
     if (type && base64)
       return { type, bytes: Uint8Array.from(atob(base64), (char) => char.charCodeAt(0)) }
   } catch {
-    // The padding is wrong.
+    // `atob` throws if the base64 padding is wrong.
   }
   return undefined
 }
 
-/** @internal Returns the `data:` URL of a thumbnail; undefined if it is too large, or no PNG, JPEG or WebP file. */
+/**
+ * @internal Returns the `data:` URL of a thumbnail. Returns undefined if the thumbnail is too
+ * large, or is not a PNG, JPEG or WebP file.
+ */
 export function encodeImage(bytes: Uint8Array): string | undefined {
   if (bytes.length > IMAGE_BYTES_MAX) return undefined
   const text = String.fromCharCode(...bytes)
@@ -56,13 +63,19 @@ export function encodeImage(bytes: Uint8Array): string | undefined {
   return format && `data:image/${format};base64,${btoa(text)}`
 }
 
-/** Returns a preview's thumbnail for `openPicture`, for pages whose content security policy forbids `data:` URLs. */
+/**
+ * Returns a preview's thumbnail as a blob that can be passed to `openPicture`. Use it on pages
+ * whose content security policy forbids `data:` URLs.
+ */
 export function previewImage({ image }: LinkPreview): Blob | undefined {
   const decoded = decodeImage(image)
   return decoded && new Blob([decoded.bytes], { type: decoded.type })
 }
 
-/** @internal Returns a received preview without what the cluster would refuse, which it cannot check inside a ciphertext. */
+/**
+ * @internal Removes from a received preview whatever the cluster would refuse. The client has to do
+ * this itself, because the cluster cannot check a preview that is inside a ciphertext.
+ */
 export function boundLinkPreview(preview: LinkPreview | undefined): LinkPreview | undefined {
   const { url, title, description, image } = preview ?? {}
   if (typeof url !== 'string' || url.length > URL_LENGTH_MAX || !/^https?:\/\//i.test(url))
@@ -79,7 +92,10 @@ export function boundLinkPreview(preview: LinkPreview | undefined): LinkPreview 
   }
 }
 
-/** @internal Returns a caller's preview as its recipients will read it. */
+/**
+ * @internal Validates a preview that the caller wants to send, and returns it in the form in which
+ * recipients will see it.
+ */
 export function checkLinkPreview(preview: LinkPreview | undefined): LinkPreview | undefined {
   if (preview === undefined) return undefined
   const bounded = boundLinkPreview(preview)
@@ -97,7 +113,10 @@ export function checkLinkPreview(preview: LinkPreview | undefined): LinkPreview 
   }
 }
 
-/** The cluster counts bytes of UTF-8, of which a character has up to four. */
+/**
+ * Truncates a text to `TEXT_LENGTH_MAX` bytes of UTF-8. The cluster's limit is in bytes, and one
+ * character takes up to four.
+ */
 function cutToBytes(text: string | undefined): string | undefined {
   if (!text) return undefined
   // `encodeInto` stops before a character that does not fit.
@@ -105,8 +124,10 @@ function cutToBytes(text: string | undefined): string | undefined {
 }
 
 /**
- * @internal Shrinks the picture of a page, which can have a megabyte, to a thumbnail. Without a canvas, as in
- * Node.js, only a picture that is small enough already is kept.
+ * @internal Shrinks a page's picture, which can be as large as a megabyte, to a thumbnail.
+ *
+ * In a runtime without a canvas, such as Node.js, the picture cannot be shrunk, so it is kept only
+ * if it is already small enough.
  */
 export async function toThumbnail(image: string | undefined): Promise<string | undefined> {
   const decoded = decodeImage(image)
@@ -133,7 +154,7 @@ export async function toThumbnail(image: string | undefined): Promise<string | u
       if (thumbnail) return thumbnail
     }
   } catch {
-    // The picture is damaged, and the preview goes without it.
+    // The picture is damaged, so the preview gets no thumbnail.
   } finally {
     picture.release()
   }

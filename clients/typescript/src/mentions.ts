@@ -4,15 +4,27 @@
 import { invalid } from './errors.js'
 import { isValidId } from './ids.js'
 
-/** The cluster's limit, which it cannot enforce inside an encrypted message. */
+/**
+ * The most mentions in one message. This is the cluster's limit, but the cluster cannot enforce it
+ * inside an encrypted message.
+ */
 export const MENTIONS_MAX = 64
 
-/** Before the `@` of an e-mail address or of a path. */
+/**
+ * If one of these characters precedes an `@`, the `@` belongs to an e-mail address or a path, and
+ * is not a mention.
+ */
 const BEFORE_NON_MENTION = /[A-Za-z0-9@/]/
-/** The rest of a longer id. Punctuation that no letter or digit follows belongs to the sentence. */
+/**
+ * Matches if the text after a user id continues as part of a longer id. Punctuation that is not
+ * followed by a letter or digit belongs to the sentence, not to the id.
+ */
 const ID_CONTINUATION = /[._\-=+/|@]{0,8}[A-Za-z0-9]/y
 
-/** Returns which of `userIds` the `@` at `index` of `text` mentions; the longest, if several fit. */
+/**
+ * Returns the user among `userIds` who is mentioned by the `@` at `index` in `text`. If several ids
+ * match, returns the longest.
+ */
 export function mentionAt(
   text: string,
   index: number,
@@ -28,7 +40,10 @@ export function mentionAt(
   return found
 }
 
-/** Returns a received list without what the cluster would refuse; undefined if that leaves nothing. */
+/**
+ * Removes from a received list of mentions whatever the cluster would refuse. Returns undefined if
+ * nothing is left.
+ */
 export function sanitizeMentions(mentions: readonly string[] = []): string[] | undefined {
   const valid = [...new Set(mentions.slice(0, MENTIONS_MAX).filter(isValidId))]
   return valid.length > 0 ? valid.sort() : undefined

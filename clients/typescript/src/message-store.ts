@@ -1,8 +1,9 @@
-// Writes messages to the store, and keeps what depends on them consistent in the same transaction:
+// Writes messages to the store. The same transaction updates the data that depends on them:
 // plaintexts, relations, threads, previews and the queue of the key backup.
 //
-// The cluster's history decides which messages exist. A restored plaintext is kept apart, and shows
-// only once the cluster has sent an encrypted, undeleted message with its sender and id.
+// The cluster's history decides which messages exist. A plaintext that was restored from the key
+// backup is therefore stored separately. It is shown only once the cluster has sent an encrypted,
+// undeleted message with the same sender and id.
 
 import { messageEntryId, queueDelete, queuePut, updateActiveBackup } from './backup/queue.js'
 import type { ConversationId } from './ids.js'
@@ -29,7 +30,10 @@ import {
 import { indexReply, unindexBefore } from './thread-index.js'
 import { decodeBody } from './wire.js'
 
-/** Reads all that `putMessage` looks up for messages of one conversation, in one request for each table. */
+/**
+ * Preloads everything that `putMessage` looks up for messages of one conversation, with one request
+ * for each table.
+ */
 export async function preloadFor(
   tx: Tables,
   conversation: ConversationId,
@@ -49,7 +53,10 @@ export async function preloadFor(
   await Promise.all([tx.messages.preload(between(conversation, from, to)), ...encrypted])
 }
 
-/** @internal Merges a message with its stored copy and returns the result. `body` is set if it was just decrypted or sent. */
+/**
+ * @internal Merges a message with its stored copy and returns the result. `body` is set if the
+ * message was just decrypted or sent.
+ */
 export async function putMessage(tx: Tables, { body, ...received }: Message): Promise<Message> {
   const { conversation, seq, sender, messageId, signer } = received
   const old = await tx.messages.get(keyOf(received))
@@ -72,7 +79,8 @@ export async function putMessage(tx: Tables, { body, ...received }: Message): Pr
     await queuePut(tx, messageEntryId(now))
   }
   if (isUndecrypted(now)) now = await withRestoredBody(tx, now)
-  // The cluster cannot check the root that a ciphertext names.
+  // A thread's root must be an earlier message. Check that here, because the cluster cannot check a
+  // root that is named inside a ciphertext.
   if (now.thread !== undefined && now.thread >= seq) now = { ...now, thread: undefined }
   await indexReply(tx, old, now)
   await trackUndecrypted(tx, old, now)
@@ -109,7 +117,10 @@ async function trackUndecrypted(tx: Tables, old: Message | undefined, now: Messa
   await updateActiveBackup(tx, (state) => ({ ...state, undecrypted: state.undecrypted + 1 }))
 }
 
-/** Folds a relation into its target. Only a live one is an event, since history is none. */
+/**
+ * Applies a relation (an encrypted edit or reaction) to the message that it targets. This causes an
+ * event if the relation arrived live, but not if it was loaded from the history.
+ */
 async function addRelation(
   tx: Tables,
   message: Message,
@@ -132,7 +143,10 @@ async function addRelation(
   return message
 }
 
-/** Returns the target if it changed. */
+/**
+ * Applies the latest relation of this kind from `sender` to `target`, and stores the result.
+ * Returns the updated target, or undefined if it did not change.
+ */
 async function refoldTarget(
   tx: Tables,
   target: Message | undefined,
@@ -146,7 +160,10 @@ async function refoldTarget(
   return marked
 }
 
-/** Removes all that remains of a deleted message's content. `old` is its copy from before, if any. */
+/**
+ * Removes all that remains of a deleted message's content. `old` is the copy that was stored before
+ * the deletion, if any.
+ */
 export async function onDeleted(
   tx: Tables,
   position: Position,
@@ -182,7 +199,10 @@ async function dropPlaintext(tx: Tables, position: Position): Promise<void> {
   await queueDelete(tx, messageEntryId(position))
 }
 
-/** Drops the content of the relations to the messages from `from` and before `to`. They stay hidden. */
+/**
+ * Drops the content of the relations whose target's `seq` is at least `from` and less than `to`.
+ * The relations stay hidden.
+ */
 function dropRelations(tx: Tables, id: ConversationId, from: number, to: number): Promise<void> {
   return tx.relations.forEach(between(id, from, to), async (relation) => {
     const message = await tx.messages.get(keyOf(relation))
@@ -192,7 +212,10 @@ function dropRelations(tx: Tables, id: ConversationId, from: number, to: number)
   })
 }
 
-/** Deletes the messages before `first`, which the cluster no longer shows, here and in the backup. */
+/**
+ * Deletes the messages before `first` from this device and from the key backup, because the cluster
+ * no longer shows them.
+ */
 export async function expireBefore(tx: Tables, id: ConversationId, first: number): Promise<void> {
   if (first <= 1) return
   await dropRelations(tx, id, 0, first)
@@ -203,7 +226,10 @@ export async function expireBefore(tx: Tables, id: ConversationId, first: number
   await unindexBefore(tx, id, first)
 }
 
-/** Forgets the messages before `first`, which the cluster and the backup keep. */
+/**
+ * Removes the messages before `first` from this device only. The cluster and the key backup keep
+ * them.
+ */
 export async function forgetBefore(tx: Tables, id: ConversationId, first: number): Promise<void> {
   for (const table of [tx.messages, tx.undecrypted, tx.relations])
     await table.delete(between(id, 0, first))
@@ -211,8 +237,10 @@ export async function forgetBefore(tx: Tables, id: ConversationId, first: number
 }
 
 /**
- * Corrects an encrypted conversation's preview and unread count from its newest stored messages. The
- * cluster's list lacks their content, counts handshakes, and trusts a sender's claim that a message is a relation.
+ * Corrects an encrypted conversation's preview and unread count, using its newest stored messages.
+ *
+ * The values in the cluster's list can be wrong. The cluster cannot read the messages, it counts
+ * handshakes as messages, and it trusts a sender's claim that a message is a relation.
  */
 export async function withStoredMessages(
   tx: Tables,

@@ -1,4 +1,4 @@
-// The network of browsers, and of other runtimes with the web platform's globals.
+// Implements `Network` for browsers, and for other runtimes that have the web platform's globals.
 
 import type { Network } from './network.js'
 

@@ -1,5 +1,5 @@
-// The network of Node.js, whose global `fetch` cannot be given a CA, and which has no global
-// WebSocket before version 22.
+// Implements `Network` for Node.js. The globals are not enough there: the global `fetch` cannot be
+// given a certificate authority, and there is no global WebSocket before version 22.
 
 import type { Socket } from 'node:net'
 import { Agent, buildConnector, fetch, WebSocket, type RequestInit } from 'undici'
@@ -8,10 +8,14 @@ import type { Network } from './network.js'
 /** How long a socket gets to flush before it is destroyed. */
 const CLOSE_TIMEOUT_MS = 1_000
 
-/** `ca` replaces the default certificate authorities, in PEM. */
+/**
+ * Creates the network. If `ca` is given, its PEM certificates replace the default certificate
+ * authorities.
+ */
 export function createNetwork(ca?: string | Uint8Array): Network {
   const connector = buildConnector(ca ? { ca: Buffer.from(ca) } : {})
-  // The agent forgets a socket once it is upgraded, and does not know one that is still connecting.
+  // Track the sockets here, because the HTTP agent does not know all of them. It forgets a socket
+  // once that is upgraded to a WebSocket, and it does not know a socket that is still connecting.
   const sockets = new Set<Socket>()
   const dispatcher = new Agent({
     connect(options, callback) {

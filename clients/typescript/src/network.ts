@@ -1,4 +1,5 @@
-// What the package needs from its runtime. `#network` resolves to one of the two implementations.
+// The networking functions that the package needs from its runtime. The import `#network` resolves
+// to the implementation for browsers or to the one for Node.js.
 
 export interface Network {
   fetch(url: string, init: RequestInit): Promise<Response>

@@ -1,13 +1,22 @@
-// One system notification for each conversation, shared by all tabs and the service worker. The tag is
-// the conversation's id, and `data` says which message it shows, so that whoever comes second neither
-// alerts the user again nor replaces a message's text with a count.
+// Shows one system notification for each conversation, shared by all tabs and the service worker.
+//
+// The notification's tag is the conversation's id, and its `data` says which message it shows. This
+// lets a second tab, or the service worker, see that a message is already shown. It then neither
+// alerts the user again, nor replaces the message's text with an unread count.
 
 import type { ConversationId } from './ids.js'
 
-/** A notification that replaces a younger one makes no sound. */
+/**
+ * A notification makes no sound if it replaces one that alerted the user less than this long ago.
+ */
 const ALERT_INTERVAL_MS = 5_000
 
-/** Held for every access. It also keeps Chromium from forgetting a notification that is listed while it is being shown. */
+/**
+ * The name of the Web Lock that is held for every access to the notifications.
+ *
+ * The lock also avoids a problem in Chromium, which loses track of a notification if the
+ * notifications are listed while it is being shown.
+ */
 const LOCK = 'synod-notification'
 
 export interface NotificationContent {
@@ -20,13 +29,19 @@ export interface NotificationContent {
 export interface NotificationData {
   conversationId: ConversationId
   seq: number
-  /** A push has no message content, unlike a message that a tab received. */
+  /**
+   * Whether the notification was made from a push, which has no message content, or from a message
+   * that a tab received.
+   */
   source: 'push' | 'message'
   /** When the user was last alerted, in milliseconds since the Unix epoch. */
   alertedAt: number
 }
 
-/** What is used of a `ServiceWorkerRegistration`, so that the types need no DOM library. */
+/**
+ * The parts of a `ServiceWorkerRegistration` that this module uses. They are declared here so that
+ * the types need no DOM library.
+ */
 export interface NotificationWorker {
   getNotifications(filter?: {
     tag: string
@@ -57,7 +72,10 @@ export function notificationData({
     : undefined
 }
 
-/** Shows a conversation's notification, unless the current one is newer or says more. Rejects without the permission. */
+/**
+ * Shows a conversation's notification, unless the current one is newer or more informative. Rejects
+ * if the permission to show notifications is missing.
+ */
 export async function showNotification(
   worker: NotificationWorker,
   { conversationId, seq, source }: Omit<NotificationData, 'alertedAt'>,
@@ -77,7 +95,8 @@ export async function showNotification(
       renotify,
       silent: !renotify, // Safari has no `renotify`, and its default differs between devices.
     })
-    // On an iPhone, a notification does not replace those with the same tag.
+    // On an iPhone, a notification does not replace those with the same tag, so close the old ones
+    // explicitly.
     if ((await worker.getNotifications({ tag: conversationId })).length > 1)
       for (const notification of replaced) notification.close()
   }
@@ -99,7 +118,7 @@ export async function showNotification(
   })
 }
 
-/** Closes those of `showNotification`'s notifications that are obsolete. */
+/** Closes the obsolete notifications among those that `showNotification` created. */
 export async function closeNotifications(
   worker: NotificationWorker,
   isObsolete: (data: NotificationData) => boolean,

@@ -1,6 +1,9 @@
 // Notifies the user of the messages that an open page receives, and closes a notification once its
-// message is read on any device. Every tab runs one `Notifier`; notification.ts removes the duplicates.
-// A focused tab holds a Web Lock that names its open conversation, so that the other tabs stay quiet too.
+// message is read on any device.
+//
+// Every tab runs its own `Notifier`, and notification.ts removes the duplicates. The focused tab
+// holds a Web Lock that names the conversation it shows, so that the other tabs do not notify about
+// that conversation either.
 
 import type { Client } from './client.js'
 import type { ConversationId } from './ids.js'
@@ -15,12 +18,24 @@ import { mentionsUser, type Conversation, type Message } from './records.js'
 
 /** Messages that arrive within this time cause one notification for each conversation. */
 const BATCH_MS = 300
-/** For this long after the start, older messages are not notified. It ends, because the local clock may be ahead. */
+/**
+ * For this long after the notifier starts, messages that were sent before it started cause no
+ * notification.
+ *
+ * The rule is limited in time because the local clock may be ahead, which would make new messages
+ * look old.
+ */
 const BACKLOG_MS = 60_000
-/** Bounds the notifications after a reconnect: at most this many conversations in each period. */
+/**
+ * At most this many conversations cause a notification in each `BURST_PERIOD_MS`. This limits the
+ * burst of notifications after a reconnect.
+ */
 const BURST_CONVERSATIONS_MAX = 5
 const BURST_PERIOD_MS = 10_000
-/** The most conversations that one update looks up because the list's window lacks their entries. */
+/**
+ * The most list entries that one update fetches for conversations that are not in the loaded part
+ * of the conversation list.
+ */
 const LOOKUPS_MAX = 20
 
 export interface NotifierOptions {
@@ -37,7 +52,12 @@ type NotifierClient = Pick<Client, 'on' | 'conversations' | 'inbox' | 'blocks' |
 
 const openLock = (id: ConversationId) => `synod-open-${id}`
 
-/** Notifies of other users' unread messages, as far as each conversation's notification level allows. It is silent about blocked users, and in a conversation that the user is looking at. For browsers only. */
+/**
+ * Shows notifications for other users' unread messages, as far as each conversation's notification
+ * level allows. For browsers only.
+ *
+ * It shows none for blocked users, or for a conversation that the user is looking at.
+ */
 export class Notifier {
   readonly #client: NotifierClient
   readonly #worker: NotificationWorker
@@ -45,7 +65,7 @@ export class Notifier {
   readonly #listening = new AbortController()
   /** The newest message of each conversation in the current batch. */
   readonly #batch = new Map<ConversationId, Message>()
-  /** Likewise, among the messages that mention the user. */
+  /** The newest message that mentions the user, for each conversation in the current batch. */
   readonly #mentions = new Map<ConversationId, Message>()
   #timer: ReturnType<typeof setTimeout> | undefined
   #startedAt = Date.now()
@@ -75,7 +95,10 @@ export class Notifier {
       addEventListener(type, () => this.setOpen(this.#open), { signal })
   }
 
-  /** Says which conversation this tab shows. It is not notified while the tab has the focus. */
+  /**
+   * Sets the conversation that this tab shows. That conversation causes no notifications while the
+   * tab has the focus.
+   */
   setOpen(id: ConversationId | undefined): void {
     this.#open = id
     this.#releaseOpen?.()
@@ -116,7 +139,8 @@ export class Notifier {
     const mentions = new Map(this.#mentions)
     this.#batch.clear()
     this.#mentions.clear()
-    // The snapshot may not have the batch's conversations yet.
+    // If there are new messages, load the list again, because its current snapshot may not have
+    // their conversations yet.
     const list = this.#client.conversations
     const rows = new Map(
       (messages.length > 0 ? await list.load() : list.getSnapshot()).conversations.map((row) => [
@@ -129,7 +153,8 @@ export class Notifier {
       ...messages.map(({ conversation }) => conversation),
       ...shown.flatMap((data) => data?.conversationId ?? []),
     ])
-    // Only the entry says whether a conversation is muted. Without it, the user is notified.
+    // Fetch the missing list entries, because only the entry says whether a conversation is muted.
+    // If there is no entry, the user is notified.
     for (const id of [...needed].filter((id) => !rows.get(id)?.listed).slice(0, LOOKUPS_MAX)) {
       const row = await this.#client.inbox.get(id).catch(() => undefined)
       if (row) rows.set(id, row)
@@ -143,7 +168,7 @@ export class Notifier {
       const message = row?.mentionsOnly ? mentions.get(row.id) : newest
       if (row && message && !this.#isObsolete(row, message.seq)) await this.#notify(message, row)
     }
-    // A message that is still shown may have been edited.
+    // Update the notifications that are still shown, because their messages may have been edited.
     for (const data of (await this.#worker.getNotifications()).map(notificationData)) {
       const row = data?.source === 'message' ? rows.get(data.conversationId) : undefined
       if (!data || row?.lastMessage?.seq !== data.seq || this.#isObsolete(row, data.seq)) continue

@@ -3,8 +3,11 @@
 import type { Loadable } from './types.js'
 
 /**
- * Delay before a read is repeated without a change: the store failed, or a node was too busy.
- * It exceeds `PAGE_REFETCH_INTERVAL_MS` in core.ts, so that a missing page is requested again.
+ * If a read was incomplete, because the store failed or a node was too busy, it is repeated after
+ * this delay even if nothing has changed.
+ *
+ * The delay is longer than `PAGE_REFETCH_INTERVAL_MS` in core.ts, so that the repeated read
+ * requests a missing page again.
  */
 const RETRY_DELAY_MS = 11_000
 
@@ -51,18 +54,22 @@ export class LiveQuery<T extends { loading: boolean }> implements Loadable<T> {
   readonly load = (): Promise<T> =>
     new Promise((resolve) => {
       this.#loads.push(resolve)
-      // The read in progress may predate what the caller is waiting for.
+      // A read that is already in progress must not resolve this load, because it may have started
+      // before the change that the caller is waiting for.
       this.#isLoadStale = this.#isReading
       void this.#refresh()
     })
   #isLoadStale = false
 
-  /** Reads again, if anything subscribes or waits. */
+  /** Reads the value again, if there is a subscriber or a pending `load`. */
   readonly refresh = (): void => {
     if (this.#unsubscribe) void this.#refresh()
   }
 
-  /** Calls during a read cause one more read. */
+  /**
+   * Reads the value and publishes it. If this is called while a read is in progress, one more read
+   * follows that one.
+   */
   async #refresh(): Promise<void> {
     this.#unsubscribe ??= this.source.onChange(() => void this.#refresh())
     this.#isDirty = true
@@ -109,7 +116,7 @@ export class LiveQuery<T extends { loading: boolean }> implements Loadable<T> {
   }
 }
 
-/** Returns `next`, with the parts that equal those of `previous` replaced by them. */
+/** Returns `next`, but reuses the objects of `previous` for all parts that are equal in both. */
 export function shareUnchanged<T>(previous: unknown, next: T): T {
   if (!isPlain(previous) || !isPlain(next) || Array.isArray(previous) !== Array.isArray(next))
     return next

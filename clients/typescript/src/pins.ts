@@ -1,7 +1,8 @@
 // The observable list of a conversation's pinned messages.
 //
-// The conversation's entry has their sequence numbers. The messages come from pages of its history, like
-// those of a timeline, so that they are decrypted, kept current and available offline in the same way.
+// The conversation's list entry has the sequence numbers of the pinned messages. The messages
+// themselves are loaded from history pages, as a timeline's messages are. So they are decrypted,
+// kept current and available offline in the same way.
 
 import { deriveConversationId, type Peer } from './ids.js'
 import { LiveQuery } from './observable.js'
@@ -21,7 +22,7 @@ export function pinnedMessages(
     const id = deriveConversationId(me, peer)
     const { pins, count, outbox, isCurrent, isKnown } = await source.store.pins(id, limit)
     if (!isCurrent) source.request({ kind: 'list', request: { kind: 'entry', id } })
-    // One page at a time, since it may also have the next pinned message.
+    // Fetch one page at a time, because that page may also contain the next missing pinned message.
     const missing = pins.find(({ message }) => !message)
     if (missing) source.request({ kind: 'fetch', conversation: id, before: missing.seq + 1 })
     const ops = [...outbox.ops, ...relationOps(outbox.messages)]

@@ -6,7 +6,10 @@ import type { RestClient } from './rest.js'
 import type { Store } from './store.js'
 import type { Loadable, Policies, PolicySnapshot } from './types.js'
 
-/** The cluster's defaults. A node of version 0.2 does not tell its policies, and refuses what they forbid. */
+/**
+ * The cluster's default policies. A node of version 0.2 does not report its policies, but still
+ * refuses what they forbid.
+ */
 const DEFAULTS: Policies = {
   startDirect: 'anyone',
   createGroup: 'anyone',
@@ -15,11 +18,17 @@ const DEFAULTS: Policies = {
   setProfile: 'anyone',
   linkPreviews: false,
 }
-/** No frame reports a new setting, so policies of this age are fetched again at the next change to the store. */
+/**
+ * How long fetched policies count as current. No frame announces a changed setting, so older
+ * policies are fetched again the next time that the store changes.
+ */
 const FRESH_MS = 15 * 60_000
 const RETRY_DELAY_MS = 10_000
 
-/** Returns the stored policies, which are fetched while they are observed. */
+/**
+ * Returns an observable of the stored policies. While it is observed, the policies are also fetched
+ * from the cluster.
+ */
 export function observePolicies(
   source: ChangeSource & { readonly store: Store; readonly userId: string | undefined },
   rest: Pick<RestClient, 'call'>,

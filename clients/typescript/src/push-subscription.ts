@@ -39,10 +39,12 @@ export class PushSubscriber {
   constructor(private readonly rest: Pick<RestClient, 'call' | 'session'>) {}
 
   /**
-   * Subscribes a `ServiceWorkerRegistration` with an active worker to Web Push, and registers it for
-   * this device. Call it again on each page load, which renews a subscription that has changed. Rejects
-   * with `push_denied` without the permission for notifications, and with `push_unavailable` if the
-   * browser has no working push service.
+   * Subscribes a `ServiceWorkerRegistration` with an active worker to Web Push, and registers the
+   * subscription for this device.
+   *
+   * Call this again on each page load, to renew the subscription if it has changed. Rejects with
+   * `push_denied` if the permission for notifications is missing, and with `push_unavailable` if
+   * the browser has no working push service.
    */
   enable(worker: PushWorker): Promise<void> {
     return this.#inOrder(() => this.#enable(worker))
@@ -52,7 +54,8 @@ export class PushSubscriber {
   disable(worker: PushWorker): Promise<void> {
     return this.#inOrder(async () => {
       this.#enabled = undefined
-      // This comes first, because it stops the notifications even if the cluster cannot be reached.
+      // Unsubscribe in the browser first, because that stops the notifications even if the cluster
+      // cannot be reached.
       await inBrowser(async () => (await worker.pushManager?.getSubscription())?.unsubscribe())
       if (await this.rest.session()) await this.#remove((await this.#list()).ids)
     })
@@ -129,7 +132,10 @@ export class PushSubscriber {
     }
   }
 
-  /** Runs `body` after the earlier calls, so that the last of `enable` and `disable` decides. */
+  /**
+   * Runs `body` after the earlier calls have finished. If both `enable` and `disable` are called,
+   * the one that was called last therefore takes effect.
+   */
   #inOrder<T>(body: () => Promise<T>): Promise<T> {
     const result = this.#lastCall.then(body)
     this.#lastCall = result.catch(() => {})

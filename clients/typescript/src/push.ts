@@ -54,7 +54,8 @@ export async function findConversation(
 ): Promise<PushConversation | undefined> {
   let db: IDBDatabase | undefined
   try {
-    // The worker and the page may be of different releases, so this neither creates nor upgrades the database.
+    // The service worker may be from a different release than the page, so it must neither create
+    // nor upgrade the database.
     const opening = indexedDB.open(storageName)
     opening.onupgradeneeded = () => opening.transaction?.abort()
     db = await settled(opening)

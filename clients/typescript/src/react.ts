@@ -34,8 +34,11 @@ import type {
 const ClientContext = createContext<Client | undefined>(undefined)
 
 /**
- * Creates a client, and closes it on unmount. Only a change of `url` or `userId` creates another,
- * so `token` may be an inline function. Both results are undefined until it is ready or has failed.
+ * Creates a client, and closes it on unmount. The returned `client` and `error` are both undefined
+ * until the client is ready or its creation has failed.
+ *
+ * A new client is created only when `url` or `userId` changes, so `token` may be an inline
+ * function.
  */
 export function useCreateClient(options: ClientOptions): {
   client: Client | undefined
@@ -55,7 +58,8 @@ export function useCreateClient(options: ClientOptions): {
     const token: ClientOptions['token'] =
       first.token &&
       ((request) => (latest.current.userId === userId ? latest.current : first).token!(request))
-    // StrictMode undoes its first run at once. Waiting a tick keeps that run from opening a session.
+    // In StrictMode, React runs the effect, cleans it up at once, and runs it again. Wait a tick,
+    // so that the first run does not open a session.
     const opening = Promise.resolve().then(() =>
       isCurrent ? createClient({ ...first, token } as ClientOptions) : undefined,
     )
@@ -80,7 +84,7 @@ export function useCreateClient(options: ClientOptions): {
   return { client: current?.client, error: current?.error }
 }
 
-/** Gives the hooks below it their client. */
+/** Provides the client to the hooks of all components below this one. */
 export function SynodProvider({
   client,
   children,
@@ -101,7 +105,10 @@ export function useConnection(): ConnectionState {
   return useObservable(useClient().connection)
 }
 
-/** Returns a window on the conversations that match the filter, which may be a new object on each render. */
+/**
+ * Returns a window on the conversations that match the filter. The filter may be a new object on
+ * each render.
+ */
 export function useConversations({
   pinned,
   archived,
@@ -126,8 +133,8 @@ export function useUnread(): UnreadSnapshot {
 }
 
 /**
- * Returns the conversation with `peer`, which may be a new object on each render. Show a composer
- * only if `conversation.canPost`.
+ * Returns the timeline of the conversation with `peer`. `peer` may be a new object on each render.
+ * Show a composer only if `conversation.canPost` is true.
  */
 export function useTimeline(
   { kind, name }: Peer,

@@ -1,5 +1,7 @@
-// How far the user has read in one timeline. It runs ahead of the stored read cursor: it passes
-// messages that are not unread, and it reports what was seen at a bounded rate.
+// Tracks how far the user has read in one timeline.
+//
+// This position can be ahead of the stored read cursor, for two reasons. It skips over messages
+// that do not count as unread, and the reports that advance the stored cursor are rate-limited.
 
 import { isUnread, type Conversation, type Message } from './records.js'
 
@@ -7,21 +9,28 @@ import { isUnread, type Conversation, type Message } from './records.js'
 const REPORT_INTERVAL_MS = 250
 
 export class ReadPosition {
-  /** No message up to here is unread. */
+  /** The read position. No message up to and including this seq is unread. */
   seq = 0
   #seen = 0
   #timer: ReturnType<typeof setTimeout> | undefined
 
-  /** `next` returns the `seq` that follows one in the timeline, which leaves out runs of hidden messages. */
+  /**
+   * `next` returns the `seq` that follows the given one in the timeline. The timeline leaves out
+   * runs of hidden messages.
+   */
   constructor(
     private readonly report: (seq: number) => void,
     private readonly next: (seq: number) => number,
   ) {}
 
-  /** Follows the stored conversation, and passes those of the ascending `messages` that are not unread. */
+  /**
+   * Updates the position from the stored conversation, and advances it over those `messages` that
+   * do not count as unread. `messages` must be in ascending order.
+   */
   update(conversation: Conversation, messages: Message[], me: string): void {
     const { read, first, last, unread, unreadCapped, noUnreadUpTo = 0 } = conversation
-    // A restored cluster can have fewer messages than before.
+    // Limit the position to the last message. After the cluster is restored from a backup, a
+    // conversation can have fewer messages than before.
     this.#seen = Math.min(this.#seen, last)
     this.seq =
       unread === 0 && !unreadCapped
@@ -30,7 +39,10 @@ export class ReadPosition {
     this.#advance(messages, (message) => !isUnread(conversation, message, me))
   }
 
-  /** Passes the messages from `first` to `last`, unless an earlier one is unread, and reports the new position. */
+  /**
+   * Records that the user has seen the messages from `first` to `last`. Advances the position over
+   * them and reports it, unless a message before them is still unread.
+   */
   markSeen(
     conversation: Conversation,
     messages: Message[],
@@ -48,7 +60,10 @@ export class ReadPosition {
     if (this.#timer === undefined) this.#reportSeen()
   }
 
-  /** Stops at a gap, which may hold unread messages. */
+  /**
+   * Advances the position while `canPass` allows it. It stops at a gap in `messages`, because the
+   * missing messages may be unread.
+   */
   #advance(messages: Message[], canPass: (message: Message) => boolean): void {
     for (const message of messages)
       if (message.seq === this.next(this.seq) && canPass(message)) this.seq = message.seq

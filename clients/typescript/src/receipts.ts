@@ -1,15 +1,21 @@
-// Delivery states, and the ranges of messages that a device could not read and so never reports as
-// read (docs/reference/end-to-end-encryption.md, Unreadable messages).
+// Computes the delivery state of a sent message, and the ranges of messages that this device could
+// not decrypt.
+//
+// The device never reports such messages as read (docs/reference/end-to-end-encryption.md,
+// Unreadable messages).
 
 import { RANGES_MAX } from './bounds.js'
 import type { ConversationId } from './ids.js'
 import { isUndecrypted, type Conversation, type SeqRange } from './records.js'
 import { messageChunk, type Tables } from './tables.js'
 
-/** How far an own, stored message has got with all other members. */
+/** The state that one of this user's stored messages has reached with all other members. */
 export type DeliveryState = 'sent' | 'delivered' | 'read'
 
-/** Returns the state of the own message `seq`. One that a member could not decrypt stays `delivered`. */
+/**
+ * Returns the state of this user's message `seq`. A message that a member could not decrypt stays
+ * `delivered`.
+ */
 export function deliveryState(
   seq: number,
   conversation: Pick<Conversation, 'deliveredToAll' | 'readByAll' | 'unreadable'>,
@@ -19,7 +25,10 @@ export function deliveryState(
   return unreadable.some(({ first, last }) => first <= seq && seq <= last) ? 'delivered' : 'read'
 }
 
-/** @internal Returns the ranges after the acknowledged read position, up to `seq`, that this device cannot read. */
+/**
+ * @internal Returns the ranges of messages that this device cannot decrypt, from just after the
+ * read position that the cluster has acknowledged up to `seq`.
+ */
 export async function unreadableRanges(
   tx: Tables,
   id: ConversationId,
@@ -41,7 +50,8 @@ export async function unreadableRanges(
     const messages = await messageChunk(tx, id, from, before)
     if (messages.length === 0) break
     for (const message of messages) {
-      // Delivery stores every message that it decrypts, so one that is not stored was never decrypted.
+      // Count the messages that are missing from the store as unreadable. Every message that is
+      // decrypted on delivery is stored, so a missing message was never decrypted.
       prepend(message.seq + 1, before - 1)
       before = message.seq
       const isUnreadable =
@@ -56,7 +66,10 @@ export async function unreadableRanges(
   return ranges
 }
 
-/** Joins the two ranges with the fewest messages between them, which then count as unreadable. */
+/**
+ * Merges the two ranges that have the fewest messages between them. Those messages then count as
+ * unreadable too.
+ */
 function mergeClosest(ranges: SeqRange[]): void {
   const gaps = ranges.slice(1).map(({ first }, at) => first - ranges[at]!.last)
   const at = gaps.indexOf(Math.min(...gaps))

@@ -1,6 +1,11 @@
-// Changes that are kept for the responses that they overtook. A change is delivered once, so if its
-// message is not stored yet, nothing else would correct the older copy that arrives after it.
-// Those for the conversation list are in memory, like its request. Those for the outbox are stored with it.
+// Keeps changes, such as edits, that arrive before the response that carries their message.
+//
+// A change is delivered only once. If it arrives before its message is stored, the message may
+// arrive later without the change, and nothing would correct that copy. So such changes are kept
+// and applied when the message arrives.
+//
+// Changes that a response to a conversation list request may need are kept in memory, as that
+// request is. Changes for messages in the outbox are kept in the store, as the outbox is.
 
 import type { ConversationId } from './ids.js'
 import {
@@ -13,14 +18,17 @@ import {
 } from './records.js'
 import type { Tables } from './tables.js'
 
-/** For all conversations together, in memory and again in the store. The oldest are dropped. */
+/**
+ * The most changes that are kept for all conversations together. The limit applies separately to
+ * memory and to the store. The oldest changes are dropped.
+ */
 const CHANGES_MAX = 1_000
 
 export class RecentChanges {
-  /** Ascending within each conversation. */
+  /** The kept changes. Those of one conversation are in ascending order of their numbers. */
   #changes: Change[] = []
 
-  /** Ignores a change that is redelivered. */
+  /** Keeps a change, unless it is a redelivery of one that is already kept. */
   add(change: Change): void {
     if (
       this.#changes.some(
@@ -31,12 +39,21 @@ export class RecentChanges {
     if (this.#changes.push(change) > CHANGES_MAX) this.#changes.shift()
   }
 
-  /** Call this when a conversation's history is rewritten, since its numbers are then used again. */
+  /**
+   * Drops a conversation's changes. Call this when its history is rewritten, because its change
+   * numbers are then used again.
+   */
   forget(id: ConversationId): void {
     this.#changes = this.#changes.filter((change) => change.conversation !== id)
   }
 
-  /** Updates the pins and the last message of a listed conversation. `changes` stops before one that is missing or not about a message. */
+  /**
+   * Applies the kept changes to the pins and the last message of a conversation from the cluster's
+   * list.
+   *
+   * The conversation's `changes` counter advances over consecutive changes only. It stops before
+   * the first change that is missing or that is not about a message.
+   */
   applyToListed(listed: Conversation): Conversation {
     let { changes, lastMessage } = listed
     for (const change of this.#of(listed.id)) {
@@ -53,7 +70,10 @@ export class RecentChanges {
   }
 }
 
-/** Keeps a change whose message is not stored, if that may be a message in the outbox. */
+/**
+ * Keeps a change to a message that is not stored yet, if that message could be one of this device's
+ * messages that are still in the outbox.
+ */
 export async function keepEarlyChange(tx: Tables, change: Change): Promise<void> {
   if (!(await sendingConversations(tx)).has(change.conversation)) return
   await tx.meta.put(
@@ -62,13 +82,16 @@ export async function keepEarlyChange(tx: Tables, change: Change): Promise<void>
   )
 }
 
-/** Updates a message as it was first sent. */
+/** Applies the kept changes to `sent`, which is a message as it was first sent. */
 export async function withEarlyChanges(tx: Tables, sent: Message): Promise<Message> {
   const changes = (await tx.meta.get('earlyChanges')) ?? []
   return changes.filter((change) => change.conversation === sent.conversation).reduce(replay, sent)
 }
 
-/** Drops the changes that no message in the outbox can need, and those of a history that was `rewritten`. */
+/**
+ * Drops the kept changes that no message in the outbox can need. Also drops those of the
+ * conversation `rewritten`, whose history was rewritten.
+ */
 export async function pruneEarlyChanges(tx: Tables, rewritten?: ConversationId): Promise<void> {
   const changes = await tx.meta.get('earlyChanges')
   if (!changes?.length) return
@@ -85,7 +108,10 @@ async function sendingConversations(tx: Tables): Promise<Set<ConversationId>> {
   )
 }
 
-/** A change that is older than its message is from before a restore of the cluster. */
+/**
+ * Applies a change to a message. A change that is older than the message is ignored, because it
+ * dates from before a restore of the cluster.
+ */
 function replay(message: Message, change: Change): Message {
   return change.at >= message.at && mayChange(change, message)
     ? withChange(message, change)

@@ -74,7 +74,7 @@ test('merging the list never moves local cursors back', () => {
     title: 'Bob',
   })
   expect(withListed(here, { ...listed, deliveredToAll: 3 }).deliveredToAll).toBe(7)
-  // One arrived after the list was built.
+  // One message arrived after the list was built.
   expect(withListed({ ...row, last: 9, read: 5, unread: 4 }, listed).unread).toBe(4)
   expect(withListed({ ...row, last: 8, read: 5, unread: 1 }, listed).unread).toBe(3)
 })

@@ -15,7 +15,10 @@ import type { Posting, Role } from './types.js'
 /** The application's own data: a JSON object. */
 export type CustomData = Record<string, unknown>
 
-/** Parses the text of a JSON object within the limit on nesting. Anything else, which a member can encrypt, counts as absent. */
+/**
+ * Parses custom data. Returns undefined unless the text is a JSON object within the nesting limit.
+ * Invalid text is possible because a member can put anything into an encrypted message.
+ */
 export function parseCustom(text: string | undefined): CustomData | undefined {
   try {
     return text?.trimStart().startsWith('{')
@@ -29,7 +32,10 @@ export function parseCustom(text: string | undefined): CustomData | undefined {
 export interface Reaction {
   user: string
   text: string
-  /** It came from a device that `user` has not approved, so it may not be theirs. Do not show it. */
+  /**
+   * The reaction came from a device that `user` has not approved, so it may not really be from that
+   * user. Do not show it.
+   */
   unapprovedDevice?: boolean | undefined
 }
 
@@ -48,7 +54,10 @@ export interface EncryptedPayload {
   handshake?: Handshake
 }
 
-/** Makes an encrypted message an edit of, or a reaction to, the message that the other fields name. */
+/**
+ * Marks an encrypted message as an edit of another message, or as a reaction to it. `seq`, `sender`
+ * and `messageId` identify that other message, the target.
+ */
 export interface Relation {
   kind: 'edit' | 'reaction' | 'unknown'
   seq: number
@@ -107,7 +116,10 @@ export function isReadable({ encryption = 'opened', deleted }: Message): boolean
   return !deleted && encryption === 'opened'
 }
 
-/** @internal Whether the message is an edit or a reaction. Without its keys, only the sender's flag says so. */
+/**
+ * @internal Whether the message is an edit or a reaction. If this device has no keys to decrypt the
+ * message, it has to rely on the sender's `silent` flag.
+ */
 export function isRelation({ relation, silent, encryption }: Message): boolean {
   return (
     relation !== undefined ||
@@ -115,7 +127,10 @@ export function isRelation({ relation, silent, encryption }: Message): boolean {
   )
 }
 
-/** Whether the message is a handshake or a relation, which is never a preview or unread. */
+/**
+ * Whether the message is a handshake or a relation. Such a message is never shown as a preview, and
+ * never counts as unread.
+ */
 export function isControl(message: Message): boolean {
   return isHandshake(message) || isRelation(message)
 }
@@ -123,7 +138,7 @@ export function isControl(message: Message): boolean {
 /** The most messages that can be pinned in one conversation. */
 export const PINS_MAX = 50
 
-/** Larger files are not kept for offline use. */
+/** The size of the largest file that is cached for offline use. */
 export const CACHED_FILE_BYTES_MAX = 4 << 20
 
 /** Describes an uploaded file. `asset` is its id in hexadecimal, and `size` is in bytes. */
@@ -167,13 +182,19 @@ export interface Message {
   replyTo: number
   /** The `seq` of the root of its thread. */
   thread?: number | undefined
-  /** The number of replies in its thread when the cluster sent this copy. A timeline's `replyCounts` stays current. */
+  /**
+   * The number of replies in this message's thread at the time that the cluster sent this copy. For
+   * the current number, use a timeline's `replyCounts`.
+   */
   replyCount?: number | undefined
   /** The URIs of its attachments, for `files.download`. */
   uris: string[]
   /** Describes the assets among `uris`. */
   attachments?: Attachment[] | undefined
-  /** The mentioned users, sorted; absent for none. Nothing checks that those of an encrypted message are members. */
+  /**
+   * The mentioned users, sorted. Absent if there are none. In an encrypted message, nothing checks
+   * that they are members of the conversation.
+   */
   mentions?: string[] | undefined
   /** It mentions every member, as `@all` does. In an encrypted message, nothing checks that the sender may do that. */
   mentionAll?: boolean | undefined
@@ -181,32 +202,51 @@ export interface Message {
   /** Greater than 0 if it was edited. */
   edits: number
   deleted: boolean
-  /** The owner or admin who deleted another member's message. Only a device that had the message knows this. */
+  /**
+   * The owner or admin who deleted this message, if it was another member's message. It is set only
+   * on a device that had the message before the deletion.
+   */
   deletedBy?: string | undefined
   reactions: Reaction[]
   /**
-   * Absent for plaintext. An encrypted conversation can have some from before its first handshake. Nothing
-   * proves who wrote that, so where it matters, act only on `opened`.
+   * The encryption status; absent for plaintext.
+   *
+   * An encrypted conversation can contain plaintext messages from before its first handshake.
+   * Nothing proves who wrote those, so where the author matters, act only on messages that are
+   * `opened`.
    */
   encryption?: EncryptionStatus
-  /** Of a handshake: the devices that it added, apart from this one. Announce them to the user. */
+  /**
+   * For a handshake, the devices that it added, apart from this device. Announce them to the user.
+   */
   newDevices?: NewDevice[] | undefined
   /**
-   * It claims to be from a verified contact or from this user, but was written or edited by a device that
-   * they are not known to have approved. A node can create such a device, so do not treat it as theirs.
+   * The message claims to be from a verified contact or from this user, but was written or edited
+   * by a device that this person is not known to have approved.
+   *
+   * A node can create such a device, so do not assume that the person wrote the message.
    */
   unapprovedDevice?: boolean | undefined
-  /** @internal Absent if this device sent the message, or a client older than 0.3 decrypted it. */
+  /**
+   * @internal The device that signed the message. Absent if this device sent the message, or if a
+   * client older than 0.3 decrypted it.
+   */
   signer?: Signer | undefined
-  /** @internal The signer of the edit whose text it shows. */
+  /** @internal The device that signed the edit whose text the message now shows. */
   editSigner?: Signer | undefined
   /** @internal The signers of its encrypted reactions. */
   reactionSigners?: { user: string; signer: Signer }[] | undefined
-  /** @internal Timelines hide such a message, and apply it to its target. */
+  /**
+   * @internal Set if the message is an encrypted edit or reaction. Timelines hide such a message,
+   * and apply it to its target.
+   */
   relation?: Relation | undefined
   /** @internal The sender marked the ciphertext as a relation. Nothing authenticates this. */
   silent?: boolean | undefined
-  /** @internal The history was rewritten, and the device had this encrypted message before that. */
+  /**
+   * @internal Set if the conversation's history was rewritten, and the device already had this
+   * encrypted message before the rewrite.
+   */
   isRepeated?: boolean | undefined
   /** @internal The encoded plaintext, until the store moves it to its own table. */
   body?: Uint8Array | undefined
@@ -228,46 +268,70 @@ export interface Conversation {
   title: string
   /** The group has no name, so `title` is its id. */
   unnamed?: boolean | undefined
-  /** Nobody is notified of joins in a channel, so its count is that of its last fetched entry or `groups.get`. */
+  /**
+   * The number of members. The cluster does not announce joins in a channel, so a channel's count
+   * is only as recent as the last fetch of its list entry or the last `groups.get`.
+   */
   memberCount: number
-  /** Who posts in a channel. It is unknown until the channel's entry or group has been fetched. */
+  /**
+   * Who may post in a channel. It is unknown until the channel's list entry or group has been
+   * fetched.
+   */
   posting?: Posting | undefined
   /** Whether this user may send messages. In a channel, it is false until that is known. */
   canPost: boolean
-  /** What this user may do here, as the cluster last said. It is absent until then, so ask `can`. */
+  /**
+   * What this user may do in the conversation, as the cluster last reported it. It is absent before
+   * the first report, so use `can` instead of reading it directly.
+   */
   capabilities?: Capability[] | undefined
-  /** The application's backend owns the group. Lists leave such a group out until its first message. */
+  /**
+   * The application's backend owns the group. Conversation lists leave such a group out until it
+   * has a message.
+   */
   managed?: boolean | undefined
   /** The backend's labels on the group, by which a list can be filtered; absent for none. */
   tags?: string[] | undefined
   /** The version of the group's picture, for `groups.avatar`; absent without one. */
   avatar?: string | undefined
-  /** The ids of the members besides this user; only of a group of up to four. */
+  /** The ids of the members besides this user. Only set for a group of up to four members. */
   otherMembers?: string[] | undefined
   /** This user's role. In a group, it is unknown until `groups.get` is called or the role changes. */
   role?: Role | undefined
   /** The seconds after which messages expire; absent if they are kept. */
   retention?: number | undefined
   custom?: CustomData | undefined
-  /** The first visible sequence number. Earlier messages expired, predate this user's joining, or were deleted by them. */
+  /**
+   * The first visible sequence number. Earlier messages have expired, were sent before this user
+   * joined, or were deleted by this user.
+   */
   first: number
   /** The highest known sequence number; 0 before the first message. */
   last: number
-  /** In an encrypted conversation, it is never plaintext. */
+  /** The last message. In an encrypted conversation, it is never a plaintext message. */
   lastMessage?: Message | undefined
   /** When the last message was sent, or when this user joined if that was later. */
   at: number
   /** This user's read cursor. */
   read: number
-  /** The number of other users' messages after `read`, without those that were imported or predate this user's joining. */
+  /**
+   * The number of other users' messages after `read`. Messages that were imported, or sent before
+   * this user joined, are not counted.
+   */
   unread: number
   /** The cluster stopped counting, so there may be more than `unread`. */
   unreadCapped?: boolean | undefined
-  /** How many of the unread messages mention this user. In an encrypted conversation, only those that this device has decrypted. */
+  /**
+   * How many of the unread messages mention this user. In an encrypted conversation, only the
+   * messages that this device has decrypted are counted.
+   */
   mentions: number
-  /** All other members have received the own messages up to this sequence number. */
+  /** All other members have received this user's messages up to this sequence number. */
   deliveredToAll: number
-  /** All other members have read the own messages up to this sequence number, except `unreadable`. Use `deliveryState`. */
+  /**
+   * All other members have read this user's messages up to this sequence number, except those in
+   * `unreadable`. Use `deliveryState`.
+   */
   readByAll: number
   /** Messages that another member could not decrypt. */
   unreadable?: SeqRange[] | undefined
@@ -285,13 +349,16 @@ export interface Conversation {
   markedUnread?: boolean | undefined
   /** The user has deleted the messages up to this sequence number for themselves. */
   clearedUpTo?: number | undefined
-  /** Nobody has written since the user deleted it for themselves, so lists leave it out. */
+  /**
+   * The user deleted the conversation for themselves and nobody has written since, so lists leave
+   * it out.
+   */
   hidden?: boolean | undefined
   /** The `seq` of each pinned message, ascending. `messages.pins` returns the messages. */
   pins?: number[] | undefined
   /** It is at the top of this user's list. */
   pinned?: boolean | undefined
-  /** It stays archived when messages arrive. */
+  /** The user has archived the conversation. It stays archived when messages arrive. */
   archived?: boolean | undefined
   /** This user is no longer a member. */
   left: boolean
@@ -301,20 +368,36 @@ export interface Conversation {
   encryptionRequested?: boolean
   /** How many requests for encryption were refused or cancelled on this device. */
   endedEncryptionRequests?: number
-  /** The request waits, because no other member has a device that can decrypt. */
+  /**
+   * The request for encryption is waiting, because no other member has a device that can decrypt.
+   */
   encryptionStalled?: boolean
-  /** The cluster refused the request. Messages fail with this problem until `encryption.cancel` or `encryption.enable` is called. */
+  /**
+   * Set if the cluster refused the request for encryption. Messages fail with this problem until
+   * `encryption.cancel` or `encryption.enable` is called.
+   */
   encryptionRefused?: Problem | undefined
   /**
-   * In a conversation with a verified user: the verified users whose identity has changed, and those of
-   * them and this user who have an unapproved device here. While it is set, messages wait in the outbox.
+   * The users who cause sending to be paused. While this is set, messages wait in the outbox.
+   *
+   * Sending is paused only in a conversation with a verified user. A verified user is listed if
+   * their identity has changed, or if they have an unapproved device in the conversation. This
+   * device's own user is also listed if they have an unapproved device in the conversation.
    */
   pausedBy?: string[] | undefined
-  /** The unapproved devices of those users that this device has seen, here or elsewhere. Each stays until it is approved or `encryption.dismissWarnings` is called. */
+  /**
+   * The unapproved devices that belong to the verified users or to this user. This device may have
+   * seen them in this conversation or in another.
+   *
+   * A device stays in this list until it is approved or `encryption.dismissWarnings` is called.
+   */
   unapprovedDevices?: UnapprovedDevice[] | undefined
   /** @internal The read cursor as the cluster last reported it. */
   acknowledgedRead?: number | undefined
-  /** @internal The cluster counted nothing as unread up to here. That covers messages from before this user joined. */
+  /**
+   * @internal The cluster counted no message up to this seq as unread. This includes the messages
+   * from before this user joined.
+   */
   noUnreadUpTo?: number | undefined
   /** @internal Number of the last applied change. */
   changes: number
@@ -322,29 +405,50 @@ export interface Conversation {
   nextOrder: number
   /** @internal It has appeared in the cluster's conversation list, so `read` reflects the user's other devices. */
   listed?: boolean
-  /** @internal The generation of the list in which its entry was fetched; absent if that is out of date. */
+  /**
+   * @internal The generation of the stored conversation list in which this conversation's entry was
+   * fetched. Absent if the entry is out of date.
+   */
   generation?: number | undefined
-  /** @internal The last change that its fetched entry reflected. */
+  /**
+   * @internal The number of the last change that was included in the conversation's fetched list
+   * entry.
+   */
   listedChanges?: number | undefined
-  /** @internal The last sequence number that was delivered, and so must not be an event again. */
+  /**
+   * @internal The last sequence number that was delivered. If messages up to this seq are delivered
+   * again, they must not cause another event.
+   */
   announced?: number
-  /** @internal Set if the history was rewritten after it had become encrypted: the highest cursors until then. */
+  /**
+   * @internal Set if the history was rewritten after the conversation had become encrypted. It
+   * holds the highest cursors from before the rewrite.
+   */
   beforeRewrite?: { last: number; read: number } | undefined
   /** @internal When this device last received the channel's head, by the local clock. */
   headAt?: number | undefined
-  /** @internal The channel's position at the last head that skipped changes. */
+  /**
+   * @internal The channel's seq and change number as of the last head that made this device skip
+   * changes.
+   */
   skipped?: { seq: number; change: number } | undefined
   /** @internal `role` and `canPost` reflect the changes up to this number. */
   roleAsOf?: number | undefined
 }
 
-/** A connection receives the conversation's messages after `last`. Timelines fetch the earlier ones. */
+/**
+ * A conversation's head: its latest seq, which a node sends instead of a backlog. The connection
+ * then receives only the messages after `last`, and timelines fetch the earlier ones.
+ */
 export interface Head {
   conversation: ConversationId
   last: number
 }
 
-/** A channel's head also skips the changes up to `lastChange`. */
+/**
+ * A channel's head. Besides the messages up to `last`, the connection also skips the changes up to
+ * `lastChange`.
+ */
 export interface ChannelHead extends Head {
   group: string
   lastChange: number
@@ -374,7 +478,7 @@ export function mentionsUser(
   return mentionAll === true || mentions?.includes(userId) === true
 }
 
-/** An own message that the cluster has not acknowledged. */
+/** A message of this user that the cluster has not acknowledged. */
 export interface PendingMessage {
   messageId: string
   conversation: ConversationId
@@ -390,7 +494,10 @@ export interface PendingMessage {
   files: (MediaInfo & { name: string; type: string; size: number; uri?: string | undefined })[]
   /** When it was queued. */
   at: number
-  /** A `queued` message was never attempted. A `sending` one may be stored, and cannot be discarded. */
+  /**
+   * A `queued` message was never attempted. A `sending` one may already be stored by the cluster,
+   * and so cannot be discarded.
+   */
   status: 'queued' | 'sending' | 'failed'
   /** Why it failed. */
   problem?: Problem | undefined
@@ -430,14 +537,20 @@ export function toPending({
   }
 }
 
-/** Replaces the receiver of a direct message, as a node names it, with the other user. */
+/**
+ * Sets the `peer` of a direct message to the other user, as seen by `me`. A node sets it to the
+ * message's recipient, which for an incoming message is `me`.
+ */
 export function withOwnPeer(message: Message, me: string): Message {
   return message.peer.kind === 'direct' && message.sender !== me
     ? { ...message, peer: { kind: 'direct', name: message.sender } }
     : message
 }
 
-/** @internal Whether a message has the id of a direct conversation between other users than `me`. */
+/**
+ * @internal Whether the message's conversation id is that of a direct conversation between two
+ * other users, neither of whom is `me`.
+ */
 export function isBetweenOthers({ conversation, sender, peer }: Message, me: string): boolean {
   if (peer.kind === 'group' || sender === me || peer.name === me) return false
   return conversation === deriveConversationId(sender, peer)
@@ -501,9 +614,11 @@ export interface MessageOp {
 }
 
 /**
- * A change to a conversation or one of its messages, numbered per conversation. `after` is the
- * conversation's last sequence number at the time. A `role` is 1 for member, 2 admin and 3 owner.
- * An edit keeps the fields that it lacks, and a `custom` of null removes the data. See also `isByBackend`.
+ * A change to a conversation or one of its messages, numbered per conversation.
+ *
+ * `after` is the conversation's last sequence number at the time of the change. A `role` is 1 for a
+ * member, 2 for an admin and 3 for the owner. Fields that an edit omits stay unchanged in the
+ * message, and a `custom` of null removes the custom data. See also `isByBackend`.
  */
 export interface Change {
   conversation: ConversationId
@@ -588,7 +703,9 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
     next.at = message.at
     next.lastMessage = message
     next.left = false
-    // The response to a send can overtake a backlog. Its messages count as unread, as those before a channel's head do.
+    // The response to this device's own send can arrive before the backlog of earlier messages.
+    // Count the messages in between as unread here, as is done for the messages before a channel's
+    // head.
     if (old.listed && !old.left && old.last > 0)
       next.unread += Math.max(0, message.seq - 1 - Math.max(old.last, old.read))
     if (isControl(message)) {
@@ -607,10 +724,16 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
   return next
 }
 
-/** Advances the read cursor to `seq`, read on this or another device. It passes at least `passed` unread messages, and `mentioned` mentions. */
+/**
+ * Advances the read cursor to `seq`, which the user has read on this or another device.
+ *
+ * The caller knows that the cursor moves past at least `passed` unread messages and `mentioned`
+ * mentions.
+ */
 export function withRead(old: Conversation, seq: number, passed = 0, mentioned = 0): Conversation {
   if (seq <= old.read) return old
-  // A capped count is of the newest messages, so it lacks the first ones that are read.
+  // If the cluster stopped counting (`unreadCapped`), `unread` covers only the newest messages.
+  // Reading older messages therefore does not reduce it.
   if (old.unreadCapped && old.last - seq > old.unread) return { ...old, read: seq }
   const unread = Math.max(0, Math.min(old.unread - (old.unreadCapped ? 0 : passed), old.last - seq))
   const mentions = Math.max(0, Math.min(old.mentions - mentioned, unread))
@@ -627,7 +750,9 @@ export function withCleared(old: Conversation, seq: number): Conversation {
     unread,
     clearedUpTo: Math.max(old.clearedUpTo ?? 0, seq),
     first: Math.max(old.first, seq + 1),
-    // Handshakes after `seq` keep it hidden, which only its entry says.
+    // The conversation is hidden if no message follows `seq`, and stays hidden if only handshakes
+    // follow. Only the cluster's list entry can tell the second case, so keep the value that came
+    // from the entry.
     hidden: last === seq || (old.hidden && old.clearedUpTo === seq),
     lastMessage: (old.lastMessage?.seq ?? 0) > seq ? old.lastMessage : undefined,
     mentions: Math.min(old.mentions, unread),
@@ -663,7 +788,7 @@ function withCanPost(row: Conversation): Conversation {
   return { ...row, canPost: capabilities?.includes('post') ?? byRole }
 }
 
-/** @internal Sets what is fixed when a conversation is created. */
+/** @internal Sets the fields that are fixed when a conversation is created. */
 export function withKind(
   old: Conversation,
   kind: Conversation['kind'],
@@ -674,8 +799,10 @@ export function withKind(
 }
 
 /**
- * Moves a conversation to its head. The messages in between are unknown, so until its entry is fetched
- * all of them count as unread, unless they may predate the user's joining.
+ * Advances a conversation to a head that a node has sent.
+ *
+ * The device does not know the messages that the head skips. Until the conversation's list entry is
+ * fetched, all of them count as unread, unless they may have been sent before the user joined.
  */
 export function withHead(old: Conversation, head: Head, now: number): Conversation {
   const read = isChannelHead(head) ? head.read : 0
@@ -705,7 +832,10 @@ export function withHead(old: Conversation, head: Head, now: number): Conversati
   }
 }
 
-/** Sets this user's role and capabilities, as they were after the change `asOf`, unless later ones are known. */
+/**
+ * Sets this user's role and capabilities as they were after the change numbered `asOf`, unless
+ * newer values are already known.
+ */
 export function withRole(
   old: Conversation,
   role: Role,
@@ -716,15 +846,22 @@ export function withRole(
   return withCanPost({ ...old, role, roleAsOf: asOf, ...(capabilities && { capabilities }) })
 }
 
-/** @internal Whether this user's role in a channel has to be fetched: it is unknown, or a skipped change may have set it. */
+/**
+ * @internal Whether this user's role in a channel has to be fetched. That is the case if the role
+ * is unknown, or if a change that a head skipped may have altered it.
+ */
 export function needsRole({ kind, left, roleAsOf, skipped }: Conversation): boolean {
   return kind === 'channel' && !left && (roleAsOf ?? -1) < (skipped?.change ?? 0)
 }
 
-/** The local count is ahead of the list's after an unconfirmed read, or a message newer than the list. */
+/**
+ * Merges the local unread count with the list's. The local count is more recent if the user has
+ * read something that is not confirmed yet, or if a message arrived after the list was built.
+ */
 function mergedUnread(old: Conversation, listed: Conversation): number {
   if (old.read <= listed.read && old.last <= listed.last) return listed.unread
-  // Before its first list, a device has counted only what was delivered to it.
+  // If the conversation has not appeared in the cluster's list before, the local count covers only
+  // the messages that were delivered to this device.
   const unread = old.listed
     ? old.unread + Math.max(0, listed.last - old.last)
     : Math.max(old.unread, listed.unread)
@@ -735,7 +872,12 @@ function mergedUnread(old: Conversation, listed: Conversation): number {
   )
 }
 
-/** The cluster cannot count encrypted mentions. Otherwise as for `mergedUnread`, the side that has seen more is right. */
+/**
+ * Merges the local count of mentions with the list's.
+ *
+ * The cluster cannot count encrypted mentions, so the local count is used for those. Otherwise, as
+ * in `mergedUnread`, the more recent of the two counts is used.
+ */
 function mergedMentions(old: Conversation, listed: Conversation): number {
   if (old.encrypted || listed.encrypted) return old.mentions
   if (old.read <= listed.read && old.last <= listed.last) return listed.mentions
@@ -747,12 +889,14 @@ function mergedMentions(old: Conversation, listed: Conversation): number {
 /** Merges an entry of the cluster's conversation list into the local one. */
 export function withListed(old: Conversation, listed: Conversation): Conversation {
   const { lastMessage } = listed
-  // Applied changes are not sent again, so nothing would correct an outdated preview.
+  // Do not take the preview from an entry that lacks changes which this device has already applied.
+  // The node does not send those changes again, so nothing would correct the preview.
   const lacksChanges = listed.changes < old.changes
   const isBehind =
     listed.last < old.last || lacksChanges || (lastMessage !== undefined && isControl(lastMessage))
   const unread = mergedUnread(old, listed)
-  // In an encrypted conversation, the cluster's count trusts a sender's claim that a message is a relation.
+  // In an encrypted conversation, do not trust an unread count of 0 from the cluster. The cluster
+  // leaves a message out of the count whenever its sender claims that it is a relation.
   const hasNoUnread =
     listed.unread === 0 && !listed.unreadCapped && !listed.encrypted && !old.encrypted
   const unexpired = (old.lastMessage?.seq ?? 0) >= listed.first ? old.lastMessage : undefined
@@ -763,7 +907,8 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
   return {
     ...withKind({ ...old, ...settings }, listed.kind, listed.posting),
     ...(capabilities && { canPost: capabilities.includes('post') }),
-    // With another peer, what the user writes here would go to another conversation.
+    // Do not let a node change the peer of an encrypted conversation. With a different peer, what
+    // the user writes here would go to another conversation.
     peer: old.encrypted || old.encryptionRequested ? old.peer : listed.peer,
     title: listed.title,
     unnamed: listed.unnamed,
@@ -792,7 +937,8 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
     encrypted: old.encrypted || listed.encrypted,
     read: Math.max(old.read, listed.read),
     unread,
-    // A capped count of messages ends sooner than the search for mentions.
+    // If the unread count is capped, the cluster has searched further for mentions than it has
+    // counted messages, so `mentions` may exceed `unread`.
     mentions: Math.min(listed.unreadCapped ? Infinity : unread, mergedMentions(old, listed)),
     deliveredToAll: Math.max(old.deliveredToAll, listed.deliveredToAll),
     readByAll: Math.max(old.readByAll, listed.readByAll),
@@ -803,20 +949,22 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
 }
 
 /**
- * Merges two copies of a message. A history page read before a change may arrive after it and must
- * not undo it.
+ * Merges two copies of a message. A history page that was read before a change may arrive after
+ * that change, and its copy of the message must not undo the change.
  */
 export function mergeCopies(old: Message | undefined, received: Message): Message {
   if (!old) return received
   const chain = received.chain || old.chain
-  // Whatever else a node sends under its sequence number, a handshake keeps what this device found in it.
+  // If this device has processed the message as a handshake, keep the result, even if a node sends
+  // something else under the same sequence number.
   const handshake = [old, received].find(hasNotice) ?? (isHandshake(old) && old)
   if (handshake) return { ...handshake, chain }
   if (received.deleted && !old.deleted)
     return { ...received, chain, ...(old.relation && { relation: old.relation }) }
   // A decrypted message keeps its status and content, whatever a node sends later.
   const isSettled = old.encryption === 'opened'
-  // An encrypted message never becomes plaintext, and plaintext never loses an edit.
+  // Keep the old copy if the received copy is plaintext, and the old one is encrypted or has more
+  // edits.
   const isStale = !received.encryption && (old.encryption || old.edits > received.edits)
   const latest = old.deleted || isSettled || isStale ? old : received
   return { ...latest, chain }
@@ -828,13 +976,16 @@ function hasNotice({ newDevices, encryption }: Message): boolean {
 }
 
 /**
- * Whether two copies are different messages: the cluster was restored from a backup, and the local
- * history is no longer the cluster's. An own message has no chain until a node delivers it.
+ * Whether two copies with the same sequence number are different messages. This means that the
+ * cluster was restored from a backup, and the local history no longer matches the cluster's.
+ *
+ * A message that this user sent has no `chain` until a node delivers it.
  */
 export function hasDiverged(old: Message | undefined, received: Message): boolean {
   if (!old) return false
   if (old.chain && received.chain) return old.chain !== received.chain
-  // A node must not be able to hide a handshake under another message.
+  // If either copy is a handshake, a different message id does not count as divergence. Otherwise a
+  // node could hide a handshake by sending another message with the same seq.
   const hasHandshake = [old, received].some((copy) => isHandshake(copy) || hasNotice(copy))
   return !hasHandshake && old.messageId !== received.messageId
 }
@@ -845,9 +996,12 @@ export function wasEncrypted({ encrypted, beforeRewrite }: Conversation): boolea
 }
 
 /**
- * @internal Whether a message is only history, and must not be presented as new. Any node can claim that
- * it has lost an encrypted conversation's history. It could then deliver an old message again, or its own
- * plaintext with a number from before the encryption.
+ * @internal Whether a message is old history that must not be presented as new after the
+ * conversation's history was rewritten.
+ *
+ * Any node can claim that it has lost an encrypted conversation's history. The node could then
+ * deliver an old message again, or deliver plaintext of its own with a sequence number from before
+ * encryption began.
  */
 export function isStaleAfterRewrite({ beforeRewrite }: Conversation, message: Message): boolean {
   return beforeRewrite !== undefined && (message.isRepeated === true || !message.encryption)
@@ -944,7 +1098,8 @@ export function withChange(old: Message, change: Change): Message {
     what.kind === 'deleted' && change.by !== old.sender && !old.deletedBy
       ? { deletedBy: change.by }
       : undefined
-  // The list or a page can show the deletion before its change arrives.
+  // The message may already be marked as deleted, because the conversation list or a history page
+  // can show a deletion before the change for it arrives.
   if (old.deleted) return byAdmin ? { ...old, ...byAdmin } : old
   if (what.kind === 'edited') {
     const { text, custom, mentions } = what
@@ -979,14 +1134,19 @@ export function withChange(old: Message, change: Change): Message {
   }
 }
 
-/** Only a relation changes the content of an encrypted message, since a node could forge a change. Nothing changes a handshake. */
+/**
+ * Whether a change may be applied to a message.
+ *
+ * A node could forge a change, so a change may not alter the content of an encrypted message. Only
+ * a relation, which is itself encrypted, may do that. Nothing may alter a handshake.
+ */
 export function mayChange({ what }: Change, message: Message): boolean {
   return (
     !message.encryption || (what.kind === 'deleted' && !isHandshake(message) && !hasNotice(message))
   )
 }
 
-/** Converts an outgoing message that the cluster accepted. */
+/** Converts an outgoing message that the cluster has accepted into a stored `Message`. */
 export function toStoredMessage(
   sent: OutgoingMessage,
   me: string,
@@ -1027,8 +1187,11 @@ export function renumber(pending: OutgoingMessage[], next: number): OutgoingMess
 }
 
 /**
- * Returns the sequence number just above the newest gap in `seqs`, looking down from `last`.
- * Returns 0 if there is no gap above the oldest of them, or nothing to fetch.
+ * Finds the newest gap in `seqs`, searching down from `last`, and returns the sequence number just
+ * above that gap.
+ *
+ * Returns 0 if no seq is missing between the oldest of `seqs` and `last`, or if there is nothing to
+ * fetch.
  */
 export function findGap(seqs: number[], last: number, first: number): number {
   let expected = last
@@ -1039,7 +1202,10 @@ export function findGap(seqs: number[], last: number, first: number): number {
   return seqs.length === 0 && last >= first ? last + 1 : 0
 }
 
-/** Splits ascending `messages` at their gaps. `next` returns the `seq` that follows one. */
+/**
+ * Splits `messages`, which are in ascending order, wherever a message is missing. `next` returns
+ * the `seq` that should follow a given `seq`.
+ */
 export function splitAtGaps(messages: Message[], next: (seq: number) => number): Message[][] {
   const ranges: Message[][] = []
   for (const [at, message] of messages.entries()) {
@@ -1050,8 +1216,8 @@ export function splitAtGaps(messages: Message[], next: (seq: number) => number):
 }
 
 /**
- * Returns the sequence number before which to fetch history, or 0. A fetch is needed if there is a
- * gap, or fewer than `wanted` messages below `before`.
+ * Returns the sequence number before which history must be fetched, or 0 if no fetch is needed. A
+ * fetch is needed if `messages` has a gap, or has fewer than `wanted` messages below `before`.
  */
 export function nextPageToFetch(
   conversation: Conversation,

@@ -1,9 +1,13 @@
-// Edits and reactions in encrypted conversations: messages with a `Relation`, which a device folds
-// into their target (docs/reference/end-to-end-encryption.md, Edits and reactions).
+// Applies edits and reactions in encrypted conversations.
 //
-// Relations are indexed by target. The key also has the sender, the kind and the identity that the
-// relation claims for its target, so the one that counts is the last row of a prefix, whatever the
-// order of arrival. One that claims another identity is under another prefix, and is never read.
+// Such an edit or reaction is a message with a `Relation`, which a device applies to the message
+// that it targets (docs/reference/end-to-end-encryption.md, Edits and reactions).
+//
+// Relations are indexed by the seq of their target. The index key also contains the relation's
+// sender and kind, and the identity (sender and message id) that the relation claims for its
+// target. The relation that takes effect is therefore the last row under a key prefix, in whatever
+// order the relations arrived. A relation that claims the wrong identity for its target falls under
+// a different prefix, and is never read.
 
 import { invalid } from './errors.js'
 import {
@@ -17,7 +21,10 @@ import {
 import { between, keyOf, numbered, type Position, type Tables } from './tables.js'
 import { decodeBody } from './wire.js'
 
-/** The cluster's limit, which it cannot enforce inside an encrypted message. */
+/**
+ * The maximum size of a reaction. This is the cluster's limit, but the cluster cannot enforce it
+ * inside an encrypted message.
+ */
 const REACTION_BYTES_MAX = 64
 
 /** A row of the index. `seq` and `sender` are those of the relation, and `target` is the `seq` that it changes. */
@@ -42,7 +49,10 @@ function fitsReaction(text: string): boolean {
   return new TextEncoder().encode(text).length <= REACTION_BYTES_MAX
 }
 
-/** Returns the relation that carries out this user's edit or reaction. Throws if the others would ignore it. */
+/**
+ * Returns the relation that carries out this user's edit or reaction. Throws if the other members
+ * would ignore it.
+ */
 export function toRelation(
   { kind, text }: Pick<MessageOp, 'kind' | 'text'>,
   target: Message | undefined,
@@ -61,7 +71,10 @@ function canBeTarget(message: Message): boolean {
   return isReadable(message) && !isControl(message)
 }
 
-/** Adds a decrypted relation to the index, unless it is invalid for any target. Returns whether it did. */
+/**
+ * Adds a decrypted relation to the index, unless the relation is invalid regardless of its target.
+ * Returns whether it was added.
+ */
 export async function indexRelation(
   tx: Tables,
   { conversation, seq, sender, text, signer }: Message,
@@ -93,7 +106,10 @@ export function unindexRelation(
   return tx.relations.delete(numbered(prefixOf(conversation, sender, relation), seq))
 }
 
-/** Applies the latest relation of one kind and sender. Without any, it undoes what an earlier one did. */
+/**
+ * Applies to a message the latest relation of one kind from one sender. If no such relation
+ * remains, this undoes the effect of any that was applied earlier.
+ */
 export async function withLatestRelation(
   tx: Tables,
   target: Message,
@@ -134,7 +150,8 @@ export async function withLatestRelation(
 /** Applies the relations that arrived before this copy of their target. */
 export async function withRelations(tx: Tables, target: Message): Promise<Message> {
   const { conversation, seq } = target
-  // Messages mostly arrive in order, before any relation to them, and then need no lookup.
+  // Skip the lookup if this message is newer than the target of every stored relation. That is the
+  // usual case, because messages mostly arrive in order, before any relation to them.
   const lastTarget =
     tx.lastTargets.get(conversation) ??
     (await tx.relations.getAll(between(conversation, 0, Infinity), 1))[0]?.target ??

@@ -248,7 +248,7 @@ class Uploads {
   readonly calls: string[] = []
   /** For each upcoming chunk, the byte count after which it fails, if any. */
   breaks: (number | undefined)[] = []
-  /** Uploads below this index are on an unreachable node. */
+  /** Uploads whose index is below this value behave as if their node were unreachable. */
   gone = 0
 
   answer: Handler = async ({ method, path, headers, body }) => {

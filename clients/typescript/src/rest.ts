@@ -70,11 +70,14 @@ import type {
 
 export interface RestOptions {
   network: Pick<Network, 'fetch'>
-  /** The source of sessions, unless the user signs in with a password. */
+  /**
+   * The application's token callback, which provides sessions. Not set if the user signs in with a
+   * password.
+   */
   provider?: { userId: string; token: TokenProvider } | undefined
   /** Runs `body` while no other tab renews the token. */
   exclusively<T>(body: () => Promise<T>): Promise<T>
-  /** The session ended, or one of another device replaced it. */
+  /** Called when the session has ended, or has been replaced by a session of another device. */
   onSessionChanged(): void
 }
 
@@ -82,32 +85,53 @@ export interface RestOptions {
  * A token is refreshed this long before it expires, but not before the last quarter of its life.
  */
 const REFRESH_MARGIN_MS = 90_000
-/** All tabs wait for the token callback, so it may not hang. */
+/**
+ * The timeout for the application's token callback. All tabs wait for that callback, so it must not
+ * be allowed to hang.
+ */
 const TOKEN_TIMEOUT_MS = 30_000
 /** Upload chunk size. If a chunk times out, the node keeps the bytes it received. */
 const CHUNK_BYTES = 1 << 20
 const CHUNK_TIMEOUT_MS = 60_000
-/** 32 kbit/s. A transfer that cannot be resumed gets the time that it takes at this rate. */
+/**
+ * The slowest transfer rate to allow for, 32 kbit/s. A transfer that cannot be resumed gets enough
+ * time to finish at this rate.
+ */
 const BYTES_PER_MS_MIN = 4
-/** 2 MB/s. Before a node answers the request that completes an upload, it copies the whole file to other nodes. */
+/**
+ * The slowest replication rate to allow for, 2 MB/s. The request that completes an upload needs
+ * extra time, because the node copies the whole file to other nodes before it answers.
+ */
 const REPLICATED_BYTES_PER_MS_MIN = 2_000
-/** An upload's bytes are on one node. These retries last long enough for that node to restart. */
+/**
+ * How often the client asks for the offset of an interrupted upload. Only one node has the bytes of
+ * a partial upload, so the retries last long enough for that node to restart.
+ */
 const OFFSET_ATTEMPTS_MAX = 5
 const OFFSET_RETRY_DELAY_MS = 3_000
 /** How long the cluster's size limit is used before it is fetched again. */
 const UPLOAD_LIMIT_TTL_MS = 10_000
 const TUS_HEADERS = { 'tus-resumable': '1.0.0' }
 const LIST_PAGE_MAX = 100
-/** The other members, the last sender and the users whom that message mentions. */
+/**
+ * The most profiles that come with one list entry. An entry has the profiles of the other members,
+ * of the last message's sender, and of the users whom that message mentions.
+ */
 const ENTRY_PROFILES_MAX = 8
 const OTHER_MEMBERS_MAX = 3
 const TAGS_MAX = 16
-/** Later versions may add capabilities. */
+/**
+ * The most capabilities that are read from a response. This leaves room for capabilities that later
+ * versions may add.
+ */
 const CAPABILITIES_MAX = 64
-/** The cluster's limit for the ids of a page that are unavailable. */
+/** The cluster's limit on the number of unavailable conversation ids in one page. */
 const LIST_IDS_MAX = 10_000
 const HISTORY_PAGE_MAX = 100
-/** A node ends a page at 512 KiB of content, which JSON's escapes can make six times as long. */
+/**
+ * The size limit of a response. A node puts at most 512 KiB of content into a page, but JSON
+ * escaping can make that six times as long.
+ */
 const RESPONSE_BYTES_MAX = 16 << 20
 
 /** Problem codes that mean that a conversation has no keys. */
@@ -132,9 +156,12 @@ export interface ListResponse {
   removed: ConversationId[]
   /** The conversations that may be missing because their shard is unavailable. */
   unavailable: ConversationId[]
-  /** Whether any entry may be missing, also one that `unavailable` does not name. */
+  /** Whether any entries may be missing, including entries that `unavailable` does not list. */
   isIncomplete: boolean
-  /** Null on the last page. A page can be empty and still have a successor. */
+  /**
+   * The position of the next page, or null on the last page. Even an empty page can be followed by
+   * another.
+   */
   next: string | null
   token: string
 }
@@ -175,7 +202,10 @@ export class RestClient {
     this.#closed.abort()
   }
 
-  /** Asks the token callback for a session, unless one of its user is stored. */
+  /**
+   * Asks the token callback for a session, unless a session of the callback's user is already
+   * stored.
+   */
   async start(): Promise<void> {
     const { provider } = this.options
     const isStored = async () => {
@@ -186,7 +216,8 @@ export class RestClient {
     await this.options.exclusively(async () => {
       if (await isStored()) return
       const session = await this.#requestToken('start', this.baseUrl).catch((error: unknown) => {
-        // The callback may have a cached token from before a sign-out.
+        // The callback may have returned a cached token from before a sign-out, so ask it once
+        // more.
         if (!(error instanceof SynodError) || error.code !== 'session_ended') throw error
         return this.#requestToken('rejected', this.baseUrl)
       })
@@ -206,10 +237,14 @@ export class RestClient {
     return this.#requestSession('/v1/sessions', { userId, password, deviceName }, { user: userId })
   }
 
-  /** Ends the session and erases the store. If offline, the session lasts until a remote sign-out. */
+  /**
+   * Ends the session and erases the store. If the device is offline, the session stays valid in the
+   * cluster until it is signed out remotely.
+   */
   async signOut(): Promise<void> {
     await this.session().catch(() => {})
-    // The lock keeps a tab whose connection this closes from asking for a new session.
+    // Signing out closes the other tabs' connections. Hold the token renewal lock, so that those
+    // tabs do not react by asking for a new session.
     await this.options.exclusively(async () => {
       const session = await this.store.session()
       if (session)
@@ -227,12 +262,14 @@ export class RestClient {
   async session(at = this.baseUrl): Promise<Session | undefined> {
     const session = await this.store.session()
     if (!session || this.#isFresh(session)) return session
-    // A tab that presented a token after another had used its successor would end the session.
+    // Renew in only one tab at a time. If one tab presented an old refresh token after another tab
+    // had already used the newer one, the cluster would end the session.
     return this.options.exclusively(async () => {
       const old = await this.store.session()
       if (!old || this.#isFresh(old)) return old
       const renewed = await this.#renew(old, at).catch((error: unknown) => {
-        // What waits for the token, such as an upload, must not fail for good.
+        // Make the error retryable, so that work that waits for the token, such as an upload, does
+        // not fail permanently.
         throw error instanceof SynodError && error.code !== 'closed'
           ? new SynodError({ ...error.problem, retryable: true }, { cause: error.cause })
           : error
@@ -250,7 +287,10 @@ export class RestClient {
     return session.access !== this.#rejectedToken && session.renewAt > Date.now()
   }
 
-  /** The refresh token comes first, because it keeps the device and with it the encryption keys. */
+  /**
+   * Renews the session. The refresh token is tried first, because it keeps the same device and
+   * therefore the encryption keys.
+   */
   async #renew(old: Session, at: string): Promise<Session | undefined> {
     if (!old.refresh) {
       const reason = old.access === this.#rejectedToken ? 'rejected' : 'expiring'
@@ -266,7 +306,8 @@ export class RestClient {
         at,
       )
     } catch (error) {
-      // Only the cluster ends a session. A proxy's 403, 408 or 429 is a lost response.
+      // Treat the session as ended only if the cluster itself has rejected it. A 403, 408 or 429
+      // from a proxy counts as a lost response.
       if (
         !(error instanceof SynodError) ||
         (error.code !== 'stale_refresh' && !isAuthProblem(error.problem))
@@ -277,8 +318,11 @@ export class RestClient {
   }
 
   /**
-   * Signs in or refreshes. The answer must be for the `expected` user and device: the store would be
-   * erased for another user, and the encryption keys for another device.
+   * Signs in or refreshes a session, and checks that the answer is for the `expected` user and
+   * device.
+   *
+   * Accepting a session of a different user would erase the store, and accepting one of a different
+   * device would erase the encryption keys.
    */
   async #requestSession(
     path: string,
@@ -320,10 +364,12 @@ export class RestClient {
     const ofAnotherUser = (user: unknown) =>
       invalid('token', `returned a token of ${user}, but userId is ${provider.userId}`)
     if (!isClaimed(provider.userId)) throw ofAnotherUser(claims.sub)
-    // This checks the token, and tells which user and device it opens and what the node's time is.
+    // This request checks the token. Its response tells which user and device the token is for, and
+    // what the node's time is.
     const auth = authHeaders({ access, ...(!refresh && { installation: installationId }) })
     const response = await this.#sendJson('GET', '/v1/sessions', auth, undefined, at)
-    // A node of version 0.2 names no user. It knows everybody by `sub`.
+    // A node of version 0.2 does not return the user, because it always uses the `sub` claim as the
+    // user id.
     const { user = claims.sub, device } = await readJson(
       response,
       ({ userId, sessions }: { userId?: string; sessions: Device[] }) => ({
@@ -335,7 +381,8 @@ export class RestClient {
     if (user !== provider.userId && claims.sub !== provider.userId) throw ofAnotherUser(user)
     if (!device) throw new SynodError({ ...SIGNED_OUT, retryable: true })
     checkDeviceId(device)
-    // A minted session names its device itself.
+    // If the callback returned a session that the backend minted, that session includes its device
+    // id. The node's answer must name the same device.
     if (typeof result !== 'string' && device !== (result.deviceId ?? device))
       throw sessionMismatch()
     return {
@@ -344,8 +391,10 @@ export class RestClient {
       access,
       refresh,
       renewAt: renewalTime((claims.exp ?? Infinity) * 1_000, response),
-      // A cluster that is being upgraded ignores the id. Were it sent all the same, the end of the
-      // upgrade would change the device in the middle of a session.
+      // Keep sending the installation id only if the cluster has derived the device id from it. A
+      // cluster that is being upgraded ignores the installation id. If the client kept sending it
+      // anyway, the cluster would start using it after the upgrade, and the device id would change
+      // in the middle of a session.
       ...(device === deriveDeviceId(user, installationId) && { installation: installationId }),
       ...(user !== provider.userId && { subject: provider.userId }),
     }
@@ -424,7 +473,10 @@ export class RestClient {
     }))
   }
 
-  /** Returns the profiles of up to 100 users. Those who do not exist are left out, and if `unavailable` possibly others. */
+  /**
+   * Returns the profiles of up to 100 users. Users who do not exist are left out. If `unavailable`
+   * is true, other users may be missing too.
+   */
   users(ids: string[]): Promise<{ users: User[]; unavailable: boolean }> {
     return this.#get(
       `/v1/users?${new URLSearchParams(ids.map((id) => ['id', id]))}`,
@@ -436,8 +488,11 @@ export class RestClient {
   }
 
   /**
-   * `next` is the `before` of the next page. `unavailable` lists the conversations that were not searched.
-   * If `isIndexing`, older messages were not searched.
+   * Searches messages in the cluster.
+   *
+   * In the result, `next` is the value to pass as `before` for the next page, and `unavailable`
+   * lists the conversations that were not searched. If `isIndexing` is true, older messages were
+   * not searched.
    */
   async search(
     query: string,
@@ -476,7 +531,10 @@ export class RestClient {
     )
   }
 
-  /** Returns a page of a thread, which starts with its root. `next` is the `after` of the next page. */
+  /**
+   * Returns a page of a thread. A thread starts with its root message. The result's `next` is the
+   * value to pass as `after` for the next page.
+   */
   async thread(
     id: string,
     root: number,
@@ -555,8 +613,8 @@ export class RestClient {
   }
 
   /**
-   * Throws if this user may not enable encryption or no other member could decrypt. Messages would
-   * otherwise wait forever.
+   * Throws if this user may not enable encryption, or if no other member could decrypt. Without
+   * this check, messages would wait in the outbox forever in those cases.
    */
   async checkCanEncrypt(id: string, peer: Peer, me: string): Promise<void> {
     const group = peer.kind === 'group' ? await this.group(peer.name) : undefined
@@ -629,7 +687,9 @@ export class RestClient {
   /** Returns a user's key packages. With `needsIdentity`, also says whether the key backup lacks their identity. */
   async listDevices(user: string, needsIdentity: boolean): Promise<DeviceListing> {
     const packages = await this.keyPackages(user)
-    // A new identity would make the user's contacts verify again, which the recovery key spares them.
+    // Check whether the key backup has an identity for the user. If it does, that identity should
+    // be restored with the recovery key. Creating a new one would force the user's contacts to
+    // verify the user again.
     const isMissing = needsIdentity && !(await new BackupApi(this).has(identityEntryId(user)))
     return { kind: 'devices', user, packages, noBackupAt: isMissing ? Date.now() : undefined }
   }
@@ -650,7 +710,10 @@ export class RestClient {
     return (await this.#withAuth((auth) => this.#fetch(path, { headers: auth }))).blob()
   }
 
-  /** Returns an asset's bytes from `from` up to `to` or its end, and its whole size. */
+  /**
+   * Returns an asset's bytes from offset `from` up to `to` or the end of the asset. Also returns
+   * the asset's total size.
+   */
   async downloadRange(
     asset: string,
     from: number,
@@ -666,7 +729,7 @@ export class RestClient {
         timeoutMs: CHUNK_TIMEOUT_MS,
       })
     }).catch((error: unknown) => {
-      // No range of an empty file exists.
+      // If even a range that starts at 0 cannot be satisfied, the file is empty.
       if (from === 0 && error instanceof SynodError && error.code === 'range_not_satisfiable')
         return new Response()
       throw error
@@ -679,7 +742,10 @@ export class RestClient {
     return { bytes, size }
   }
 
-  /** Returns the size in bytes of the largest asset; while the cluster is unreachable, the last known one. */
+  /**
+   * Returns the cluster's size limit for an asset, in bytes. While the cluster is unreachable,
+   * returns the last known limit.
+   */
   async uploadLimit(): Promise<number | undefined> {
     if (Date.now() - (this.#uploadLimit?.at ?? 0) > UPLOAD_LIMIT_TTL_MS) {
       const response = await this.#fetch('/v1/uploads', { method: 'OPTIONS' }).catch(
@@ -749,7 +815,8 @@ export class RestClient {
         ...auth,
         'content-type': 'application/offset+octet-stream',
       }
-      // The POST cannot be resumed, because only its response has the upload's URL, so it gets time to finish.
+      // Give the initial POST enough time to finish on a slow network. It cannot be resumed,
+      // because the client only learns the upload's URL from its response.
       const timeoutMs =
         CHUNK_TIMEOUT_MS +
         (method === 'POST' ? Math.ceil(body.size / BYTES_PER_MS_MIN) : 0) +
@@ -807,7 +874,10 @@ export class RestClient {
     return this.#withAuth((auth) => this.#send<T>(method, path, auth, body))
   }
 
-  /** Makes an authenticated GET request, whose response is invalid if `convert` throws. */
+  /**
+   * Makes an authenticated GET request, and passes the body to `convert`. If `convert` throws, the
+   * response is treated as invalid.
+   */
   async #get<Body, Result>(path: string, convert: (body: Body) => Result): Promise<Result> {
     return readJson(await this.#withAuth((auth) => this.#sendJson('GET', path, auth)), convert)
   }
@@ -865,8 +935,8 @@ export class RestClient {
 }
 
 /**
- * Returns when to renew a token, by the local clock. Its lifetime is computed with the clock of the
- * node that sent `response`, since the local one may be wrong.
+ * Returns the local time at which to renew a token. The token's remaining lifetime is computed from
+ * the clock of the node that sent `response`, because the local clock may be wrong.
  */
 function renewalTime(expiresAt: number, response: Response): number {
   const left = expiresAt - (Date.parse(response.headers.get('date') ?? '') || Date.now())
@@ -892,9 +962,11 @@ function authHeaders({
 }
 
 /**
- * Whether the session of an issuer's token may be followed by `renewed`. Another user would erase the
- * store and another device the encryption keys, so a node must not be able to cause either. A device
- * changes only if the token's claims do, or when it becomes the one that this installation names
+ * Whether `renewed` may replace a session that came from an issuer's token.
+ *
+ * A change of user would erase the store, and a change of device would erase the encryption keys,
+ * so a node must not be able to cause either. The device may therefore change in only two cases:
+ * the token's claims have changed, or the new device is the one derived from this installation's id
  * (docs/reference/authentication.md, Devices).
  */
 function mayReplace(old: Session, renewed: Session): boolean {
@@ -1004,7 +1076,10 @@ interface SearchPage extends MessagePage {
   incomplete: boolean
 }
 
-/** Throws unless the message is of a conversation of `me`, and of `expected` if the request named one. */
+/**
+ * Converts a message. Throws unless it belongs to one of the conversations of `me`, and to the
+ * conversation `expected` if the request named one.
+ */
 function toMessage(from: JsonMessage, me: string, expected = from.conversationId): Message {
   if (from.conversationId !== expected) throw new RangeError('a message is of another conversation')
   const message = withOwnPeer(
@@ -1061,13 +1136,19 @@ function toMessage(from: JsonMessage, me: string, expected = from.conversationId
   return message
 }
 
-/** The encryption module cannot start with a malformed id, so the session must not be stored. */
+/**
+ * Throws if a device id is malformed. A session with such an id must not be stored, because the
+ * encryption module could not start with it.
+ */
 function checkDeviceId(id: unknown): void {
   if (typeof id !== 'string' || !/^[0-9a-f]{16}$/.test(id))
     throw invalidResponse(new RangeError('a device id must have 8 bytes'))
 }
 
-/** Returns the URI of an upload's asset. It goes into the message, so a node must not be able to put text there. */
+/**
+ * Returns the URI of an upload's asset. The URI becomes part of the message, so a node must not be
+ * able to put arbitrary text into it.
+ */
 function assetUri(upload: string): string {
   const id = upload.slice(upload.lastIndexOf('-') + 1)
   if (!/^[0-9a-f]{32}$/.test(id))
@@ -1084,7 +1165,9 @@ function toMessages({ messages }: MessagePage, me: string, expected?: Conversati
 function toListResponse(page: ListPage, me: string, fetchedAt: number): ListResponse {
   const hidden = page.hidden?.slice(0, LIST_PAGE_MAX) ?? []
   const entries = [...page.conversations.slice(0, LIST_PAGE_MAX), ...hidden]
-  // The cluster lists a hidden conversation as removed too, for clients that know nothing else.
+  // A conversation that is listed as removed has only been left if it is not also listed as hidden.
+  // The cluster lists hidden conversations as removed too, for the sake of clients that do not know
+  // about hiding.
   const hasLeft = (id: string) => !hidden.some(({ conversationId }) => conversationId === id)
   const profiles = new Map<string, ProfileRow>()
   for (const entry of entries) {

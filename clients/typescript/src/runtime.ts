@@ -1,8 +1,12 @@
-// Parts of the web platform that some runtimes lack, such as React Native.
+// Checks and fallbacks for the parts of the web platform that are missing in some runtimes, such as
+// React Native.
 
 import { localProblem, SynodError } from './errors.js'
 
-/** Throws `crypto_unavailable` unless the runtime has WebCrypto. Nothing secret is ever made without it. */
+/**
+ * Throws `crypto_unavailable` unless the runtime has WebCrypto. The SDK never generates a secret
+ * without WebCrypto.
+ */
 export function requireWebCrypto(): void {
   if (typeof crypto !== 'undefined' && crypto.subtle) return
   throw new SynodError(
@@ -13,7 +17,10 @@ export function requireWebCrypto(): void {
   )
 }
 
-/** Returns bytes for an id that must be unique, but may be guessed. Never use them for a key, a nonce or a token. */
+/**
+ * Returns random bytes for an id that must be unique but need not be unguessable. Never use them
+ * for a key, a nonce or a token.
+ */
 export function nonSecretRandomBytes(length: number): Uint8Array {
   if (typeof crypto !== 'undefined' && crypto.getRandomValues)
     return crypto.getRandomValues(new Uint8Array(length))
@@ -26,7 +33,10 @@ export function throwIfAborted(signal: AbortSignal | null | undefined): void {
     throw signal.reason ?? Object.assign(new Error('The call was aborted.'), { name: 'AbortError' })
 }
 
-/** Returns milliseconds for measuring a duration, from the wall clock where there is no monotonic one. */
+/**
+ * Returns a time in milliseconds for measuring durations. Uses the monotonic clock, or the wall
+ * clock in a runtime that has no monotonic one.
+ */
 export function monotonicNow(): number {
   return globalThis.performance?.now() ?? Date.now()
 }

@@ -1,5 +1,7 @@
-// Message search. The cluster searches the conversations that are not encrypted, and the device
-// searches the rest, and whatever the cluster could not. The device has no index: it scans its
+// Message search.
+//
+// The cluster searches the conversations that are not encrypted. The device searches the encrypted
+// ones, and any that the cluster could not search. The device has no search index. It scans its
 // messages from the newest, one chunk per transaction, and keeps only the best matches.
 
 import { invalid, SynodError } from './errors.js'
@@ -12,7 +14,7 @@ import { parseQuery } from './tokenizer.js'
 import type { SearchCursor, SearchOptions, SearchResult } from './types.js'
 
 const RESULTS_MAX = 50
-/** The cluster's limit. */
+/** The longest query that the cluster accepts. */
 const QUERY_CHARS_MAX = 256
 
 type Position = SearchCursor['last']
@@ -43,7 +45,10 @@ export async function search(
   const keep = (more: Message[]) => {
     found = [...found, ...more].sort(compare).slice(0, RESULTS_MAX)
   }
-  /** Returns the matches, and a cursor if they fill the page or the cluster `hasMore`. */
+  /**
+   * Returns the matches found so far. Adds a cursor for the next page if the matches fill this
+   * page, or if `hasMore` says that the cluster has more.
+   */
   const page = (
     position: Omit<SearchCursor, 'last'> = after ?? { before: '', returned: [] },
     hasMore = false,
@@ -79,10 +84,12 @@ export async function search(
     ? store.someConversations([conversation])
     : store.conversations())
   const rows = stored.filter((row) => !row.left).sort((a, b) => b.at - a.at)
-  // After a rewritten history, only the request shows that a conversation was encrypted.
+  // After the history was rewritten, only `encryptionRequested` shows that a conversation was
+  // encrypted.
   const isEncrypted = (row: Conversation) => row.encrypted || row.encryptionRequested
   const plain = rows.filter((row) => !isEncrypted(row))
-  // The cluster would learn the words, and have nothing to search. Only the whole list can show that.
+  // If all conversations are encrypted, do not ask the cluster: it would learn the search words and
+  // have nothing to search. The device can only know this if it has stored the whole list.
   const isWholeList =
     conversation !== undefined || cursorOf(await store.listState(), {}).after === null
   if (!deviceOnly && isWholeList && rows.length > 0 && plain.length === 0) {
@@ -109,11 +116,13 @@ export async function search(
   }
   const unavailable = new Set(response.unavailable)
   await scan(plain.filter(({ id }) => unavailable.has(id)))
-  // Nothing authenticates what a node claims to have found in an encrypted conversation.
+  // Ignore the cluster's matches in the conversations that this device has scanned itself. In an
+  // encrypted conversation, nothing authenticates a match that a node claims to have found.
   const scanned = new Set([...unavailable, ...stored.filter(isEncrypted).map(({ id }) => id)])
   const hits = response.messages.filter(({ conversation }) => !scanned.has(conversation))
   const returned = new Set(after?.returned)
-  // The cluster's next page may have matches that are newer than the device's older ones.
+  // Hold back the device's own matches that are older than the cluster's current page. The
+  // cluster's next page may have matches that are newer than them and must come first.
   const oldest = response.messages.at(-1)
   if (response.next !== null && oldest) found = found.filter(({ at }) => at >= oldest.at)
   keep(hits.filter((hit) => !returned.has(nameOf(hit))))

@@ -36,7 +36,10 @@ const tokens = (userId: string, deviceId: string) => ({
 })
 const currentDevice = (deviceId: string) => ({ sessions: [{ deviceId, current: true }] })
 
-/** Ann has an identity, has verified Ben, and is warned of a device of his. */
+/**
+ * Sets up a device on which Ann has an identity, has verified Ben, and has a warning about one of
+ * his devices.
+ */
 async function annsDevice(session = EXPIRED, token?: TokenProvider) {
   const storage = memoryStorage()
   const store = new Store(storage)

@@ -57,7 +57,10 @@ function message(seq: number, over: Partial<Message> = {}): Message {
 }
 
 let names = 0
-/** Each returns a function that opens the same, new storage. */
+/**
+ * Each factory creates a new storage, and returns a function that opens that same storage on every
+ * call.
+ */
 const STORAGES: Record<string, () => () => ClientStorage> = {
   IndexedDB:
     (name = `store ${(names += 1)}`) =>

@@ -1,10 +1,10 @@
 // The device's data, on top of a `ClientStorage` that all tabs may share. Any tab may add to the
-// outbox; the leader tab sends it.
+// outbox, but only the leader tab sends from it.
 //
 // Order numbers are assigned inside transactions, which the storage serializes across tabs.
 //
-// A batch, a list or a download may finish after the user has signed out. Its transaction then finds
-// no `owner`, and stores nothing.
+// An engine batch, a list request or a download may finish after the user has signed out. The
+// transaction that would store its result then finds no `owner` row, and stores nothing.
 
 import { activeBackup } from './backup/queue.js'
 import { BackupStore } from './backup/store.js'
@@ -131,13 +131,22 @@ const TIMELINE_CHANGE_KINDS = new Set(['renamed', 'role', 'added', 'removed', 'r
 const SMALL_GROUP_MEMBERS_MAX = 4
 /** Capacity of the offline file cache; the oldest file is evicted first. */
 const FILES_MAX = 200
-/** The groups with the shortest retention periods decide how often the device looks for expired messages. */
+/**
+ * How many groups with a retention period are read. Only those with the shortest periods are
+ * needed, because they determine how often the device looks for expired messages.
+ */
 const EXPIRING_MAX = 100
-/** The most messages that one read subtracts from the unread count one by one. The conversation's entry corrects the rest. */
+/**
+ * The most messages that are examined one by one to lower the unread count when the read cursor
+ * advances. Beyond that, the conversation's list entry corrects the count.
+ */
 const COUNTED_MAX = 1_000
-/** The most changes that a timeline has. Any user can rename a group without end. */
+/**
+ * The most changes that a timeline shows. A limit is needed because any user can rename a group any
+ * number of times.
+ */
 const TIMELINE_CHANGES_MAX = 1_000
-/** By the `role` of a change. */
+/** Maps the numeric `role` of a change to its name. */
 const ROLES: Record<number, Role> = { 1: 'member', 2: 'admin', 3: 'owner' }
 
 export class Store {
@@ -178,8 +187,10 @@ export class Store {
   }
 
   /**
-   * Returns a random id that lasts until the user signs out. It keeps the user's other devices from
-   * passing for this one. Every runtime that can hold encryption keys has a secure source for it.
+   * Returns the installation id, a random id that lasts until the user signs out. It keeps the
+   * user's other devices from impersonating this one.
+   *
+   * In every runtime that can hold encryption keys, the id comes from a secure random source.
    */
   installationId(): Promise<string> {
     return this.#run('write', async (tx) => {
@@ -190,8 +201,8 @@ export class Store {
   }
 
   /**
-   * Starts a session. Data of the same user is kept and the outbox adopted; another user's is
-   * erased.
+   * Starts a session. If the stored data belongs to the same user, it is kept and the new session
+   * takes over the outbox. Another user's data is erased.
    */
   signIn(session: Session): Promise<void> {
     return this.#run('durable', async (tx) => {
@@ -202,7 +213,8 @@ export class Store {
         await tx.meta.put('listIndexed', true)
         await tx.meta.put('keysConverted', true)
       }
-      // The new device gets no changes from before it existed, and has yet to join the encrypted conversations.
+      // A new session is a new device. It gets no list changes from before it existed, so clear the
+      // list's token. It also has yet to join the encrypted conversations.
       const list = await tx.meta.get('list')
       if (list) await tx.meta.put('list', { ...list, token: '' })
       await adoptKeys(tx)
@@ -251,8 +263,10 @@ export class Store {
   }
 
   /**
-   * Reads all that a window on the list shows, in one transaction. `rows` reach down to the filter's
-   * cursor, or to the time `since` if that is earlier.
+   * Reads everything that a window on the conversation list shows, in one transaction.
+   *
+   * The returned `rows` go back as far as the filter's cursor, or as far as the time `since` if
+   * that is earlier.
    */
   listWindow({ filter, limit, since, pinned }: ListQuery & { since: number; pinned?: ListQuery }) {
     return this.#readIndex(async (tx) => {
@@ -282,7 +296,10 @@ export class Store {
     return this.#readIndex((tx) => readIndexed(tx, [UNCONFIRMED]))
   }
 
-  /** Runs a read that needs the index, which a store of version 0.1 gets first. */
+  /**
+   * Runs a read that needs the list index. A store of version 0.1 has no index, so it is built
+   * first.
+   */
   async #readIndex<T>(body: (tx: Tables) => Promise<T>): Promise<T> {
     const isLegacy = async (tx: Tables) =>
       !(await tx.meta.get('listIndexed')) && (await tx.meta.get('owner')) !== undefined
@@ -297,7 +314,10 @@ export class Store {
     return this.#run('read', body)
   }
 
-  /** Returns the total that the cluster last reported, plus the mentions in ciphertext, which it cannot count. */
+  /**
+   * Returns the unread total that the cluster last reported, plus the mentions in encrypted
+   * messages, which the cluster cannot count.
+   */
   unreadTotal(): Promise<UnreadTotal | undefined> {
     return this.#readIndex(async (tx) => {
       const total = await tx.meta.get('unreadTotal')
@@ -320,7 +340,10 @@ export class Store {
   policies(): Promise<Policies | undefined> {
     return this.#run('read', (tx) => tx.meta.get('policies'))
   }
-  /** Policies are part of each entry's capabilities, so new ones make the stored entries out of date. */
+  /**
+   * Stores the cluster's policies. The capabilities in each list entry depend on them, so a change
+   * of the policies makes the stored entries out of date.
+   */
   savePolicies(me: string, policies: Policies): Promise<void> {
     return this.#run('write', async (tx) => {
       if ((await tx.meta.get('owner')) !== me) return
@@ -331,7 +354,10 @@ export class Store {
     })
   }
 
-  /** Returns the `after` with which the search for encrypted conversations continues; null at its end. */
+  /**
+   * Returns the list position (`after`) at which the scan for encrypted conversations continues, or
+   * null if the scan has finished.
+   */
   async encryptedScan(): Promise<string | null> {
     const after = await this.#run('read', (tx) => tx.meta.get('encryptedScan'))
     return after === undefined ? '' : after
@@ -348,7 +374,10 @@ export class Store {
     return this.#run('read', (tx) => tx.messages.getAll(between(id, 0, before), limit))
   }
 
-  /** Reads all that a timeline shows, in one transaction. It leaves out the messages in the ascending ranges `skipped`. */
+  /**
+   * Reads everything that a timeline shows, in one transaction. Messages in the ranges `skipped`,
+   * which must be in ascending order, are left out.
+   */
   window(
     id: ConversationId,
     before: number,
@@ -410,7 +439,10 @@ export class Store {
     })
   }
 
-  /** Returns the start of the oldest run of missing messages from `from` and below `before`. A long run is cut short. */
+  /**
+   * Returns the oldest run of missing messages whose seqs are at least `from` and below `before`.
+   * If the run is long, returns only its first part.
+   */
   async firstGap(id: ConversationId, from: number, before: number): Promise<SeqRange | undefined> {
     for (let first = from; first < before;) {
       const end = Math.min(before, first + CHUNK_ROWS)
@@ -425,12 +457,15 @@ export class Store {
     return undefined
   }
 
-  /** Frees memory by dropping the messages before `seq`. A persistent storage keeps them. */
+  /**
+   * Frees memory by dropping the messages before `seq`. Does nothing if the storage is persistent.
+   */
   async evict(id: ConversationId, seq: number): Promise<void> {
     if (this.storage.persistent) return
     await this.#run('write', async (tx) => {
       const [row, backup] = await Promise.all([tx.conversations.get(id), activeBackup(tx)])
-      // A message that is missing when its read is confirmed would be reported as unreadable.
+      // In an encrypted conversation, keep the messages whose reading is not confirmed yet. A
+      // message that is missing at the time of the confirmation would be reported as unreadable.
       const first = row?.encrypted ? Math.min(seq, (row.acknowledgedRead ?? 0) + 1) : seq
       if (first <= 1) return
       await forgetBefore(tx, id, first)
@@ -444,12 +479,18 @@ export class Store {
     return this.#run('read', (tx) => messageChunk(tx, id, 0, before))
   }
 
-  /** Returns the ranges that a confirmation of reading up to `seq` must exclude. */
+  /**
+   * Returns the ranges of messages that this device could not decrypt. A read confirmation up to
+   * `seq` must exclude them.
+   */
   unreadable(id: ConversationId, seq: number, me: string): Promise<SeqRange[]> {
     return this.#run('read', (tx) => unreadableRanges(tx, id, seq, me))
   }
 
-  /** Marks a conversation for encryption: nothing queued from now on is sent as plaintext. Returns whether it had no mark. */
+  /**
+   * Marks a conversation for encryption, so that nothing queued from now on is sent as plaintext.
+   * Returns true if it was not marked before.
+   */
   requestEncryption(id: ConversationId, peer: Peer): Promise<boolean> {
     return this.#run('durable', async (tx) => {
       const old = await tx.conversations.get(id)
@@ -459,8 +500,8 @@ export class Store {
   }
 
   /**
-   * Withdraws a request for encryption, and fails the messages that waited for it with `problem`. Throws
-   * if the conversation has been encrypted.
+   * Withdraws a request for encryption. The messages that were waiting for encryption fail with
+   * `problem`. Throws if the conversation has already been encrypted.
    */
   cancelEncryption(id: ConversationId, problem: Problem): Promise<StoreUpdate[]> {
     return this.#run('durable', async (tx) => {
@@ -492,8 +533,11 @@ export class Store {
   }
 
   /**
-   * Adds a message to the outbox and assigns its order number. Durable on return. Repeating a
-   * pending message has no effect, and a failed one is replaced. `check` may throw to refuse it.
+   * Adds a message to the outbox and assigns its order number. The message is stored durably when
+   * this resolves.
+   *
+   * If the same message is already pending, this has no effect. If it has failed, it is replaced.
+   * `check` may throw to refuse the message.
    */
   enqueue(
     draft: Omit<OutgoingMessage, 'order' | 'place' | 'tried'>,
@@ -542,7 +586,8 @@ export class Store {
   }
 
   /**
-   * Requeues a refused message at the end. It was definitely not stored, so its id can be reused.
+   * Moves a refused message to the end of the outbox, to be sent again. The cluster definitely did
+   * not store it, so its id can be reused.
    */
   retry(id: string): Promise<void> {
     return this.#run('durable', async (tx) => {
@@ -572,13 +617,17 @@ export class Store {
   }
 
   /**
-   * Removes the unsent edits and reactions whose target is deleted, expired or about to be deleted. The
-   * cluster cannot refuse them, and an edit would give the members text that the user has deleted.
+   * Removes the unsent encrypted edits and reactions whose target is deleted, expired or about to
+   * be deleted.
+   *
+   * The cluster cannot read such a relation, so it cannot refuse it. Sending an edit would give the
+   * members text that the user has deleted.
    */
   dropObsoleteRelations(): Promise<StoreUpdate[]> {
     return this.#run('write', async (tx) => {
       const { messages, ops } = await readOutbox(tx)
-      // The last one goes first, so that renumbering does not change the order numbers of the others.
+      // Go from last to first. Removing a message renumbers those after it, so this keeps the order
+      // numbers of the messages that are still to be visited valid.
       for (const { id, conversation, order, relation, tried } of messages.toReversed()) {
         if (!relation || tried) continue
         const isObsolete =
@@ -600,7 +649,10 @@ export class Store {
     })
   }
 
-  /** @internal Records what this device did to a conversation, ahead of the cluster's list. */
+  /**
+   * @internal Records locally what this device did to a conversation, before the cluster's list
+   * shows it.
+   */
   update(
     id: ConversationId,
     fields: Pick<Partial<Conversation>, 'left' | 'memberCount' | 'retention' | 'role' | 'roleAsOf'>,
@@ -613,8 +665,10 @@ export class Store {
     return this.#run('durable', (tx) => queueEdit(tx, edit))
   }
   /**
-   * Queues the removal of the mark that a conversation is unread, and returns whether it had one. That needs
-   * a request of its own, because reading what was read before sends no confirmation.
+   * Queues the removal of a conversation's unread mark, and returns whether it had one.
+   *
+   * The removal needs a request of its own, because no read confirmation is sent when the user only
+   * rereads messages.
    */
   removeUnreadMark(conversation: ConversationId): Promise<boolean> {
     return this.#run('write', async (tx) => {
@@ -633,14 +687,17 @@ export class Store {
     })
   }
 
-  /** Records a group that this device created, ahead of the cluster's list. */
+  /** Records a group that this device created, before the cluster's list shows it. */
   addGroup(row: Conversation): Promise<void> {
     return this.#run('write', async (tx) =>
       tx.conversations.put(withListed((await tx.conversations.get(row.id)) ?? row, row)),
     )
   }
 
-  /** Records this user's role, which was fetched after the change `asOf`, unless a later one is known. */
+  /**
+   * Records this user's role, which was fetched after the change numbered `asOf`, unless a newer
+   * role is already known.
+   */
   saveRole(
     id: ConversationId,
     {
@@ -656,7 +713,8 @@ export class Store {
       updateConversation(tx, id, (stored) => {
         const old = withKind(stored, stored.kind, posting)
         if (asOf < (old.roleAsOf ?? 0)) return old
-        // A head can arrive before its channel is in the list.
+        // A channel may have been stored from its head before its list entry arrived. In that case,
+        // also fill in its title and member count.
         return {
           ...withRole(old, role, asOf, capabilities),
           ...(!old.listed && { title: name || old.title, memberCount }),
@@ -669,7 +727,10 @@ export class Store {
     return (await this.#run('read', (tx) => tx.meta.get(name))) ?? []
   }
 
-  /** Has no effect after the data was erased, so that a late response leaves nothing behind. */
+  /**
+   * Updates one of the short lists in the table `meta`. Does nothing once the user's data has been
+   * erased, so that a late response stores nothing.
+   */
   updateList<Name extends keyof MetaLists>(
     name: Name,
     modify: (old: MetaLists[Name]) => MetaLists[Name],
@@ -729,7 +790,10 @@ export class Store {
     )
   }
 
-  /** Records an uploaded attachment's URI and moves its bytes, if they are few, to the file cache. */
+  /**
+   * Records an uploaded attachment's URI and, if the file is small, moves its bytes to the file
+   * cache.
+   */
   finishUpload(id: string, at: number, uri: string): Promise<void> {
     return this.#run('durable', async (tx) => {
       const message = await tx.outbox.get(id)
@@ -777,9 +841,12 @@ export class Store {
   }
 
   /**
-   * Applies a batch of records atomically. Reports the updates, and the histories that were rewritten.
-   * Does nothing if `isStale` is true when the transaction runs, which in a frozen tab can be long after
-   * the call. Another tab may have advanced the keys by then.
+   * Applies a batch of records atomically. Returns the resulting updates, and the conversations
+   * whose history was found to be rewritten.
+   *
+   * It does nothing if `isStale` returns true when the transaction runs. In a frozen tab, the
+   * transaction can run long after the call, and another tab may have advanced the encryption keys
+   * by then.
    */
   record(
     entries: StoreRecord[],
@@ -787,7 +854,8 @@ export class Store {
     device: string,
     isStale = () => false,
   ): Promise<{ updates: StoreUpdate[]; rewritten: ConversationId[] }> {
-    // A refused message must stay refused after a power loss, or it would be sent after later ones.
+    // Write a refusal durably. If a power loss undid it, the refused message would be sent again,
+    // after messages that were queued later.
     return this.#run(
       entries.some((entry) => entry.type === 'failed') ? 'durable' : 'write',
       async (tx) => {
@@ -848,7 +916,10 @@ async function newestMessages(
   return found
 }
 
-/** Only across a gap does this need a cursor, which takes a request for each message. */
+/**
+ * Returns the newest messages of a range. It uses a storage cursor only if it has to cross a gap in
+ * the stored messages, because a cursor needs one request for each message.
+ */
 async function newestBetween(
   tx: Tables,
   id: ConversationId,
@@ -924,7 +995,10 @@ async function applyRecord(
   }
 }
 
-/** Applies what the user has done to their entry, on any device. */
+/**
+ * Applies a frame that reports what the user has done to their list entry, on this or another
+ * device.
+ */
 async function applyEntryFrame(
   tx: Tables,
   entry: Extract<StoreRecord, { type: 'listFlags' | 'entryChanged' }>,
@@ -936,7 +1010,9 @@ async function applyEntryFrame(
     const { markedUnread, clearedUpTo } = entry
     if (clearedUpTo !== undefined && clearedUpTo >= (row.clearedUpTo ?? 0)) {
       if (clearedUpTo !== row.clearedUpTo) await deleteUpTo(tx, row.id, clearedUpTo)
-      // Also for a known deletion: removing the mark hides again a conversation that only the mark kept in the list.
+      // Call `withCleared` even if the deletion was already known. A deleted conversation may have
+      // stayed in the list only because it was marked as unread, and must be hidden again when that
+      // mark is removed.
       row = withCleared(row, clearedUpTo)
     }
     row = { ...row, markedUnread }
@@ -945,8 +1021,10 @@ async function applyEntryFrame(
 }
 
 /**
- * Applies a head. Changes that a channel's head skips may have edited or deleted any stored message, so
- * all of them are then discarded, to be fetched again. The outbox is not affected.
+ * Applies a head to its conversation.
+ *
+ * If a channel's head skips changes, those may have edited or deleted any stored message. So all
+ * stored messages of the channel are discarded, to be fetched again. The outbox is not affected.
  */
 async function applyHead(tx: Tables, head: Head, now: number): Promise<void> {
   const old = await tx.conversations.get(head.conversation)
@@ -974,7 +1052,8 @@ async function applyFailed(
   if (!message) return
   if (message.relation) return tx.outbox.delete(id) // Like any refused operation, it is not kept for a retry.
   await tx.outbox.put({ ...message, failed: problem })
-  // Leaving and joining again resets a role without a change.
+  // The stored role may be out of date: leaving and joining again resets a role without producing a
+  // change.
   if (problem.code === 'posting_not_allowed')
     await updateConversation(tx, message.conversation, (old) => ({
       ...old,
@@ -993,7 +1072,8 @@ async function applyStatus(
   if (!row) return
   const delivered = Math.max(row.deliveredToAll, entry.delivered)
   const read = Math.max(row.readByAll, entry.read)
-  // The ranges belong to their read cursor, so those of a late status are out of date.
+  // The unreadable ranges are only valid together with the read cursor that they came with. If this
+  // status is older than the stored cursor, ignore its ranges.
   const unreadable = entry.read === read ? entry.unreadable : (row.unreadable ?? [])
   if (
     delivered === row.deliveredToAll &&
@@ -1012,7 +1092,9 @@ async function applyRead(
 ): Promise<void> {
   const old = await tx.conversations.get(conversation)
   if (!old) return
-  // Own and deleted messages lie among the unread ones, so only counting gives the rest.
+  // Not every message after the read cursor is unread: the user's own messages and deleted ones are
+  // not. So if the cursor stops before the last message, examine the messages that it passed to
+  // find the new unread count.
   const isPartial = old.read < seq && seq < old.last
   const passed = isPartial
     ? await tx.messages.getAll(
@@ -1107,9 +1189,10 @@ async function applyMessages(
   device: string,
   rewritten: Set<ConversationId>,
 ): Promise<void> {
-  // A page reflects every acknowledged write. If it ends before the local history, the cluster has
-  // lost those messages.
+  // A history page includes every write that the cluster has acknowledged. So if it ends before the
+  // last message that this device knows, the cluster has lost messages.
   if (page && page.last < page.before - 1) await discardHistory(tx, page.conversation, rewritten)
+  // Drop messages whose conversation id is that of a direct conversation between two other users.
   // Such a message would be shown as a second conversation with its sender.
   messages = messages.filter((message) => !isBetweenOthers(message, me))
   if (page?.changes) messages = await withOvertakingChanges(tx, messages, page.changes)
@@ -1124,19 +1207,22 @@ async function applyMessages(
       while (messages[end]?.conversation === id) end += 1
       await preloadFor(tx, id, messages.slice(at, end))
     }
-    // An encrypted conversation delivers even what the user has deleted, since the keys need every message.
+    // Skip the messages that the user has deleted for themselves. In an encrypted conversation the
+    // node still delivers them, because the MLS state needs every message.
     if (message.seq <= ((rows.get(id) ?? (await tx.conversations.get(id)))?.clearedUpTo ?? 0))
       continue
     let received = withOwnPeer(message, me)
     const copy = await tx.messages.get(numbered(id, message.seq))
     if (hasDiverged(copy, message)) {
-      // The cursors that the rewrite keeps must cover the earlier messages of this batch.
+      // Discarding the history saves the conversation's cursors, which must include the earlier
+      // messages of this batch. So write the pending row first.
       const pending = rows.get(id)
       if (pending) await tx.conversations.put(pending)
       await discardHistory(tx, id, rewritten)
       rows.delete(id)
     } else if (copy?.reactions.length && !page && !message.deleted && !message.encryption) {
-      // A replica that lags may deliver it again. Later reactions arrive as changes.
+      // A lagging replica may deliver the message again with outdated reactions, so keep the stored
+      // ones. Later reactions arrive as changes.
       received = { ...received, reactions: copy.reactions }
     }
     const stored = await putMessage(tx, received)
@@ -1146,7 +1232,9 @@ async function applyMessages(
     rows.set(id, row)
     if (stored.relation || (stored.encryption && stored.seq <= (old?.last ?? 0))) inexact.add(id)
     if (!old) tx.updates.push({ type: 'conversation', event: { type: 'added', conversation: row } })
-    // The list or a page may have stored the message first, so only this cursor shows a redelivery.
+    // A message that is already stored is not necessarily a redelivery, because the list or a
+    // history page may have stored it first. Only the `announced` cursor shows whether it was
+    // delivered before.
     if (
       page ||
       message.seq <= (row.announced ?? 0) ||
@@ -1161,8 +1249,9 @@ async function applyMessages(
     await tx.conversations.put(inexact.has(row.id) ? await withStoredMessages(tx, row, me) : row)
   if (!page) return
   await expireBefore(tx, page.conversation, page.expired + 1)
-  // An empty page means that this user may see no earlier message. A member who was removed and added
-  // again still has some, which have missed every edit and deletion in between.
+  // An empty page means that this user may not see any earlier message. A member who was removed
+  // and added again may still have earlier messages stored. Drop those messages, because they lack
+  // every edit and deletion that happened while the user was not a member.
   const last = (await tx.conversations.get(page.conversation))?.last ?? 0
   const first = Math.min(messages.length === 0 ? page.before : page.expired + 1, last + 1)
   if (messages.length === 0) await forgetBefore(tx, page.conversation, first)
@@ -1179,7 +1268,8 @@ async function withOvertakingChanges(
   changes: Change[],
 ): Promise<Message[]> {
   const last = changes.at(-1)
-  // Changes below the cursor are redeliveries. The page is newer than they are, so they could only undo later ones.
+  // Changes below the conversation's change cursor are redeliveries. The page is newer than they
+  // are, so applying them could only undo later changes.
   if (!last || last.number < ((await tx.conversations.get(last.conversation))?.changes ?? 0))
     return messages
   return messages.map((message) =>
@@ -1187,7 +1277,10 @@ async function withOvertakingChanges(
   )
 }
 
-/** Discards a conversation's history, to be fetched again. Two histories are never mixed. */
+/**
+ * Discards a conversation's stored history, so that it is fetched again. This keeps messages from
+ * before and after a rewrite of the history from being mixed.
+ */
 async function discardHistory(
   tx: Tables,
   id: ConversationId,
@@ -1197,7 +1290,8 @@ async function discardHistory(
   const row = await tx.conversations.get(id)
   // A node must not be able to turn encryption off by claiming that it lost the history.
   if (row?.encrypted) await requestEncryption(tx, id, row.peer)
-  // The plaintexts stay, and fill the messages that both histories have.
+  // Keep the decrypted plaintexts. They supply the content of the messages that are in both the old
+  // and the new history.
   await Promise.all([forgetBefore(tx, id, Infinity), tx.changes.delete(between(id, 0, Infinity))])
   await pruneEarlyChanges(tx, id)
   await updateConversation(tx, id, resetConversation)
@@ -1213,7 +1307,7 @@ async function applyChange(
   const before = await tx.conversations.get(conversation)
   if (before && change.number <= before.changes) return // Redelivered after a late confirmation.
   recent.add(change)
-  // An entry that reflects the change has the resulting pins.
+  // If the fetched list entry already reflects this change, its pins are already up to date.
   const row =
     before && change.number > (before.listedChanges ?? 0) ? withPinChange(before, what) : before
   if (row && row !== before) await tx.conversations.put(row)
@@ -1227,7 +1321,9 @@ async function applyChange(
     const old = await tx.messages.get(numbered(conversation, what.seq))
     if (old && !mayChange(change, old)) return advanceChanges(tx, change)
     if (!old) await keepEarlyChange(tx, change)
-    // Nothing shows that the message predates the encryption, so the node may have written the text.
+    // In an encrypted conversation, a change is only valid for a message from before encryption
+    // began. The changed message is not stored, so that cannot be checked. Ignore the change,
+    // because the node may have forged its text.
     if (!old && row?.encrypted && what.kind !== 'deleted') return advanceChanges(tx, change)
     const now = old && withChange(old, change)
     const event = { conversation, seq: what.seq, by: change.by, message: now }
@@ -1245,7 +1341,8 @@ async function applyChange(
       )
       if (row && isUnread(row, old, me)) {
         const added = countMentions([now], me) - countMentions([old], me)
-        // An entry that reflects the change has counted it.
+        // If the fetched list entry already reflects this change, its count of mentions includes
+        // it.
         if (added !== 0 && (row.encrypted || change.number > (row.listedChanges ?? 0)))
           await updateConversation(tx, conversation, (row) => ({
             ...row,
@@ -1253,8 +1350,12 @@ async function applyChange(
           }))
       }
       if (row && now.deleted && isUnread(row, old, me)) {
-        // The cluster's list may already reflect the deletion, so stored messages are a lower bound. Some of
-        // them may predate this user's joining, so they never raise the count. The next entry corrects a large one.
+        // Lower the unread count by one, but not below the number of stored unread messages,
+        // because the count from the cluster's list may already reflect the deletion.
+        //
+        // The number of stored messages is never used to raise the count, because some of them may
+        // be from before this user joined. A large count is not checked against the stored messages
+        // at all. The next list entry corrects it.
         const stored =
           row.unread > CHUNK_ROWS
             ? []
@@ -1270,7 +1371,8 @@ async function applyChange(
     } else if (!old && row?.lastMessage?.seq === what.seq) {
       await tx.conversations.put({ ...row, lastMessage: withChange(row.lastMessage, change) }) // A channel's preview is not a stored message.
     }
-    // Only the cluster knows whether a message that is not stored was counted.
+    // If the changed message is not stored, only the cluster knows whether it was counted as
+    // unread. So mark the list entry as out of date.
     const mayBeCounted = row && !old && what.kind !== 'reacted' && what.seq > row.read
     if (mayBeCounted && row.unread > 0 && change.number > (row.listedChanges ?? 0))
       await updateConversation(tx, conversation, (row) => ({ ...row, generation: undefined }))
@@ -1321,19 +1423,22 @@ async function applyStored(
   const sent = await tx.outbox.get(entry.id)
   if (!sent) return
   await tx.outbox.delete(entry.id)
-  // A copy of the message, or only its changes, can arrive before its acknowledgement.
+  // Before the acknowledgement arrives, this device may already have received a copy of the
+  // message, or changes to it without the message itself.
   const original = toStoredMessage(sent, me, entry.seq, entry.at)
   let copy = await tx.messages.get(numbered(sent.conversation, entry.seq))
   if (hasDiverged(copy, original)) {
     await discardHistory(tx, sent.conversation, rewritten)
     copy = undefined
   }
-  // An encrypted message gets its reactions only from relations, because a node could forge them.
+  // Take the reactions from the stored copy only if the message is plaintext. An encrypted message
+  // gets its reactions only from relations, because a node could forge those in a copy.
   const message =
     copy && !sent.sealed
       ? { ...original, reactions: copy.reactions }
       : await withEarlyChanges(tx, original)
-  // A change that a channel's head skipped may have edited or deleted it, so a timeline fetches it instead.
+  // If a channel's head has skipped changes since the message was sent, they may have edited or
+  // deleted it. In that case, do not store this copy. A timeline fetches the message instead.
   const mayBeStale =
     entry.seq <= ((await tx.conversations.get(sent.conversation))?.skipped?.seq ?? 0)
   const stored = mayBeStale
@@ -1369,8 +1474,11 @@ async function renumberOutbox(
 }
 
 /**
- * Adopts the outbox for a new session. That is a new device: numbering restarts, and the outcome of
- * attempted messages is unknown. A relation is sent again, since repeating it changes nothing.
+ * Takes over the outbox for a new session.
+ *
+ * A new session is a new device. So order numbers restart, and it is unknown whether the cluster
+ * stored the messages that the old device had already attempted. An attempted relation (an
+ * encrypted edit or reaction) is sent again anyway, since repeating it changes nothing.
  */
 async function adoptOutbox(tx: Tables): Promise<void> {
   const outbox = await tx.outbox.getAll()

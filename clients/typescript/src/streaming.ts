@@ -1,4 +1,8 @@
-// Shows an answer to the other members while it is being written. `Client.stream` then sends it.
+// Streams a message, such as a language model's answer, to the other members while it is being
+// written.
+//
+// The text so far is shown as a partial message (a "partial"). `Client.stream` then sends the
+// complete text as an ordinary message.
 
 import { closeCodeBlock } from './code-blocks.js'
 import { invalid } from './errors.js'
@@ -6,12 +10,20 @@ import { invalid } from './errors.js'
 /** Minimum interval between the partials of one answer. */
 const PARTIAL_INTERVAL_MS = 100
 
-/** A piece of an answer. The libraries of many models also yield pieces without text, which are skipped. */
+/**
+ * A piece of an answer. The client libraries of many language models also yield pieces without
+ * text, which are skipped.
+ */
 type Chunk = string | null | undefined
 /** The pieces of an answer, in order. */
 export type Chunks = AsyncIterable<Chunk> | Iterable<Chunk>
 
-/** Where an unfinished answer goes. Neither call rejects: the next partial, the message or the expiry makes up for one that is lost. */
+/**
+ * Receives the text of an unfinished answer.
+ *
+ * Neither method rejects. A lost call does no lasting harm, because the next partial, the final
+ * message or the expiry of the partial corrects what readers see.
+ */
 export interface PartialSink {
   /** Shows the whole text so far. Returns false if the conversation allows no partials. */
   show(text: string): Promise<boolean>
@@ -29,7 +41,10 @@ export class StreamedAnswer {
 
   constructor(private readonly sink: PartialSink) {}
 
-  /** Returns the whole text once the chunks end, or the text so far after `stop`. Rejects with what they throw. */
+  /**
+   * Reads the chunks, and returns the whole text once they end. After `stop`, returns the text so
+   * far. If the source of the chunks throws, this rejects with that error.
+   */
   async collect(source: Chunks | ((signal: AbortSignal) => Chunks)): Promise<string> {
     const { signal } = this.#ended
     const chunks = (async function* () {
@@ -52,12 +67,13 @@ export class StreamedAnswer {
       return signal.aborted ? closeCodeBlock(this.#text) || this.#text : this.#text
     } finally {
       this.#ended.abort()
-      // A generator that is waiting for its model ends when it next yields. Nothing waits for that.
+      // Ask the generator to end, but do not wait for it. If it is waiting for its language model,
+      // it only ends when it next yields.
       chunks.return().catch(() => {})
     }
   }
 
-  /** A reader has asked for the answer to end here. */
+  /** Ends the answer at the text so far, because a reader has asked for that. */
   stop(): void {
     if (!this.#text) return
     this.#interrupt()
@@ -66,7 +82,7 @@ export class StreamedAnswer {
 
   /** Removes the unfinished answer from the readers' screens. */
   async withdraw(): Promise<void> {
-    // A partial that is on its way would bring the answer back.
+    // Wait for a partial that is still being posted, because it would make the answer reappear.
     await this.#posting
     if (this.#wasShown) await this.sink.withdraw()
   }

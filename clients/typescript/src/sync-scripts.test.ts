@@ -17,7 +17,10 @@ import { decode, HISTORY_PAGE_SIZE, type ClientFrame } from './wire.js'
 
 const DIRECTORY = new URL('../../sync-scripts/', import.meta.url)
 const STEP_MS = 100
-/** How many steps' time a client may take to connect, or to stop asking for history. */
+/**
+ * The longest that a client may take to connect, or to stop asking for history, in multiples of one
+ * step's duration.
+ */
 const ROUNDS_MAX = 100
 const MESSAGE_TIME = 1_000n
 const CHANGE_TIME = 2_000n
@@ -28,13 +31,19 @@ const conversation = fromHex(ID)
 type Frame = MessageInitShape<typeof pb.ServerFrameSchema>['frame']
 type SendResult = MessageInitShape<typeof pb.SentSchema>['result']
 
-/** The node that a script plays. */
+/** A fake node whose behaviour a script controls. */
 class ScriptedNode {
   isOnline = false
-  /** Where the history ends, if the node cannot resume the device. */
+  /**
+   * Set if the node cannot resume the device and resets it instead. It is the seq at which the
+   * history ends.
+   */
   resetAt: bigint | undefined
   connection: connection.Connection | undefined
-  /** The unanswered requests on this connection. Sends have their tag, by message id. */
+  /**
+   * The unanswered requests on this connection. `#sends` maps each message id to the tag of its
+   * request.
+   */
   readonly #sends = new Map<string, number>()
   historyReads: { tag: number; before: number }[] = []
   readonly ownIds = new Set<string>()
@@ -63,7 +72,10 @@ class ScriptedNode {
     this.connection = undefined
   }
 
-  /** The list has the conversation only after a reset, and without a preview. */
+  /**
+   * Answers REST requests. The conversation list includes the conversation only after a reset, and
+   * then without a preview.
+   */
   fetch(url: string): Response {
     const { pathname } = new URL(url)
     if (pathname === '/v1/sessions') {
@@ -156,7 +168,7 @@ class ScriptedNode {
     return { case: 'sent', value: { tag: BigInt(tag), conversation, messageId, result } }
   }
 
-  /** Returns the frame of a step that sends exactly one. */
+  /** Returns the frame that a step sends. Only for steps that send exactly one frame. */
   frame(step: string, words: string[], atMs = MESSAGE_TIME): Frame {
     const [first = '', second = ''] = words
     switch (step) {
@@ -276,7 +288,8 @@ class Replay {
         this.node.ownIds.add(first)
         await this.client.enqueue(TEAM, first, { messageId: first })
         break
-      // This client has no lower layer to test, so its timeline is always open.
+      // Nothing to do: the timeline is always open, because this client has no layer below the
+      // timeline that the script could test.
       case 'open':
         break
       case 'retry':

@@ -43,7 +43,7 @@ import type { ClientEvents, IdentityStatus, Policies, UnreadTotal } from './type
 
 /**
  * The signed-in user and their tokens. The access token is due for renewal at `renewAt`, by the
- * local clock. `refresh` is empty for an issuer's token.
+ * local clock. `refresh` is empty if the access token comes from an external issuer.
  */
 export interface Session {
   user: string
@@ -51,9 +51,15 @@ export interface Session {
   access: string
   refresh: string
   renewAt: number
-  /** The installation id, if it is what names `device`. It must then go with every use of `access`. */
+  /**
+   * The installation id, if `device` is derived from it. It must then be sent with every use of
+   * `access`.
+   */
   installation?: string
-  /** The token's `sub`, if the application gave that as `userId` and the cluster knows the user by another claim. */
+  /**
+   * The token's `sub` claim. It is set if the application passed that value as `userId`, but the
+   * cluster takes the user's id from another claim.
+   */
   subject?: string
 }
 
@@ -85,7 +91,10 @@ export interface Plaintext extends Position {
   body: Uint8Array
   signer?: Signer | undefined
   backedUpTo?: string
-  /** The time with which the message was first stored. A rewritten history does not change it. */
+  /**
+   * The timestamp that the message had when it was first stored. It stays the same if the history
+   * is rewritten.
+   */
   at?: number
 }
 
@@ -108,9 +117,9 @@ interface Meta extends MetaLists {
   place: number
   encryptionRequests: EncryptionRequest[]
   list: ListState
-  /** Version 0.1 has stored the whole list. */
+  /** Set by version 0.1 once it had stored the whole conversation list. */
   listSynced: boolean
-  /** The table `listIndex` has the conversations that version 0.1 stored. */
+  /** Whether the conversations that version 0.1 stored have been added to the table `listIndex`. */
   listIndexed: boolean
   /** Where the search of the list for encrypted conversations continues; null at the end. */
   encryptedScan: string | null
@@ -118,9 +127,12 @@ interface Meta extends MetaLists {
   policies: Policies
   /** The edits of list entries that the cluster has yet to store, oldest first. */
   entryEdits: EntryEdit[]
-  /** The files of a conversation's draft. They are not in its row, which is read often. */
+  /**
+   * The files of a conversation's draft. They are kept out of the conversation's row, because that
+   * row is read often.
+   */
   [key: `draft/${ConversationId}`]: OutgoingFile[]
-  /** Changes whose message is not stored, and may be one in the outbox. */
+  /** Changes to messages that are not stored, and that may still be in the outbox. */
   earlyChanges: Change[]
   backup: BackupState
   identity: Omit<IdentityStatus, 'loading'>
@@ -130,9 +142,12 @@ interface Meta extends MetaLists {
   hasEncrypted: boolean
   /** The tables `keys` and `contacts` no longer have the rows of version 0.2. */
   keysConverted: boolean
-  /** What those rows held, until the encryption module has taken it over. */
+  /**
+   * The contents of the `keys` and `contacts` rows of version 0.2, kept until the encryption module
+   * has imported them.
+   */
   oldKeys: OldKeys
-  /** Of version 0.2. */
+  /** Only version 0.2 wrote this row. */
   approval: unknown
   /** The ids of the backup's damaged entries, so that each is counted once. */
   damagedEntries: string[]
@@ -161,8 +176,8 @@ export function keyOf({ conversation, seq }: Position): string {
 }
 
 /**
- * Returns a cached file's key. It includes the decryption key,
- * so that a message that names an asset with a wrong one cannot replace its contents.
+ * Returns a cached file's key. It includes the decryption key, so that a message that names the
+ * same asset with a wrong decryption key cannot replace the cached contents.
  */
 export function cacheKey(uri: string): string {
   return attachmentUri(uri.split(/[?#]/)[0] ?? uri, fileKey(uri), {})
@@ -173,14 +188,17 @@ function boundPreview(row: Conversation): Conversation {
   const counted = { ...row, mentions: row.mentions ?? 0 }
   const { lastMessage } = row
   if (!lastMessage) return counted
-  // A node can forge what it places before the start of encryption, and a preview has no room to say so.
+  // Do not use a plaintext message as the preview of an encrypted conversation. A node can forge
+  // messages before the start of encryption, and a preview has no room for a warning about that.
   const isUnproven = wasEncrypted(row) && !lastMessage.encryption && !lastMessage.deleted
   return { ...counted, lastMessage: isUnproven ? undefined : boundContent(lastMessage) }
 }
 
 /**
- * `bound` limits a sender's content. A row passes it when it is written, and is stored with the field
- * `isBounded`. A row of version 0.1 lacks that, and passes it whenever it is read.
+ * Opens a table. `bound` enforces the limits on the content that a sender can put into a row.
+ *
+ * `bound` is applied when a row is written, and the row is then stored with the field `isBounded`.
+ * A row of version 0.1 lacks that field, so `bound` is applied whenever such a row is read.
  */
 function openTable<Row>(
   tx: PreloadingTransaction,
@@ -220,7 +238,10 @@ function openTable<Row>(
 
 type MarkMessage = (message: Message) => Promise<Message>
 
-/** Opens the messages. Whether one is from an unapproved device can change, so it is decided when it is read. */
+/**
+ * Opens the table of messages. Whether a message is from an unapproved device can change over time,
+ * so that flag is computed whenever the message is read.
+ */
 function openMessages(tx: PreloadingTransaction, mark: MarkMessage) {
   const table = openTable<Message>(tx, 'messages', keyOf, boundContent)
   const isSigned = (message: Message | undefined): message is Message =>
@@ -238,10 +259,13 @@ function openMessages(tx: PreloadingTransaction, mark: MarkMessage) {
   }
 }
 
-/** Opens the conversations, whose every write keeps `listIndex` in step. */
+/** Opens the table of conversations. Every write to it also updates `listIndex`. */
 function openConversations(tx: PreloadingTransaction, mark: MarkMessage) {
   const table = openTable<Conversation>(tx, 'conversations', (row) => row.id, boundPreview)
-  /** The index keys of the rows that this transaction has seen, which saves a read for each write. */
+  /**
+   * The index keys of the rows that this transaction has seen. With them, a write need not first
+   * read the old row.
+   */
   const known = new Map<ConversationId, string[]>()
   const get = async (id: ConversationId) => {
     const row = await table.get(id)
@@ -276,7 +300,10 @@ function openConversations(tx: PreloadingTransaction, mark: MarkMessage) {
   }
 }
 
-/** Gives the tables of a transaction their types and keys, and collects what it changes. */
+/**
+ * Wraps a transaction in typed tables that know their keys, and collects the updates that the
+ * transaction makes.
+ */
 export function openTables(transaction: Transaction) {
   const tx = preloading(transaction)
   const contacts = openTable<Contact>(tx, 'contacts', (row) => row.user)
@@ -328,8 +355,10 @@ export type RunTransaction = <T>(
 ) => Promise<T>
 
 /**
- * Returns the next chunk of a conversation's stored messages from `from` and below `before`, newest
- * first; empty at the end. It reads a range of keys, which is much faster than a cursor.
+ * Returns the next chunk of a conversation's stored messages whose seqs are at least `from` and
+ * below `before`, newest first. Returns an empty array at the end.
+ *
+ * It reads a range of keys, which is much faster than using a cursor.
  */
 export async function messageChunk(
   tx: Tables,

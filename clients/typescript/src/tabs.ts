@@ -1,9 +1,10 @@
 // Elects the one client that owns the connection, among the tabs that share a storage.
 //
 // The tab that holds a Web Lock is the leader; when it closes, another tab takes over. Durable data
-// goes through the store, and only transient messages pass between tabs. A tab withdraws while the
-// browser freezes it. One that stops without notice keeps its lock, so a visible tab that gets no
-// reply from the leader steals it. A client whose storage is not shared is always the leader.
+// goes through the store, and only transient messages pass between tabs. A tab withdraws from the
+// election while the browser freezes it. A leader that stops without notice keeps its lock, so a
+// visible tab that gets no reply from the leader steals the lock. A client whose storage is not
+// shared is always the leader.
 
 import type { CoreEvent, LiveEvent } from './core.js'
 import type { Engine } from './engine.js'
@@ -30,11 +31,20 @@ type LeaderRequest =
 type TabMessage =
   LeaderRequest | { leading: true } | { event: TabEvent } | { callId: string; result: KeyResult }
 
-/** How long to wait for the leader's reply. Browsers throttle background tabs to once a second. */
+/**
+ * How long to wait for the leader's reply. It allows for a leader in a background tab, which
+ * browsers let run only once a second.
+ */
 const LEADER_TIMEOUT_MS = 3_000
-/** A call is repeated at this interval, because there may have been no leader to hear it. */
+/**
+ * A call to the leader is repeated at this interval, because there may have been no leader when it
+ * was first sent.
+ */
 const CALL_RETRY_MS = 500
-/** A call may have to wait for the encryption module to be downloaded. */
+/**
+ * The timeout for a call to the leader. It is long because the call may have to wait for the
+ * encryption module to be downloaded.
+ */
 const CALL_TIMEOUT_MS = 120_000
 const CALL_TIMED_OUT = localProblem(
   'unavailable',
@@ -44,7 +54,7 @@ const CALL_TIMED_OUT = localProblem(
     unknown: true,
   },
 )
-/** The cluster's limit for one connection. */
+/** The most users whose presence the cluster lets one connection watch. */
 export const WATCHED_USERS_MAX = 500
 
 /** Whether this runtime can coordinate tabs. A page that is not a secure context cannot. */
@@ -69,11 +79,17 @@ export class Tabs {
   #lastExclusive: Promise<unknown> = Promise.resolve()
   /** The latest connection and presence events, replayed to tabs that open later. */
   readonly #latestEvents = new Map<string, LiveEvent>()
-  /** The users whose presence each tab watches, the latest request last. */
+  /**
+   * The users whose presence each tab watches, by tab. The tab with the most recent request comes
+   * last.
+   */
   readonly #watched = new Map<string, string[]>()
   /** This tab's calls that wait for their result, by id. */
   readonly #calls = new Map<string, (result: KeyResult) => void>()
-  /** The calls that this tab is running as the leader, so that a repeated one runs once. */
+  /**
+   * The calls that this tab is running as the leader. They are tracked so that a call whose request
+   * is repeated runs only once.
+   */
   readonly #servedCalls = new Set<string>()
 
   constructor(
@@ -101,7 +117,10 @@ export class Tabs {
     document.addEventListener('resume', () => this.elect(this.#createEngine), { signal })
   }
 
-  /** Competes for leadership of a session. Without `createEngine`, withdraws. */
+  /**
+   * Enters this tab in the leader election for a session. If `createEngine` is undefined, the tab
+   * withdraws from the election instead.
+   */
   elect(createEngine: (() => Engine) | undefined): void {
     this.#release?.()
     this.#release = undefined
@@ -111,7 +130,10 @@ export class Tabs {
     this.#probeLeader()
   }
 
-  /** Runs `body` while no other tab, and no other call, runs one. */
+  /**
+   * Runs `body` exclusively: no other call of this method runs at the same time, in this tab or
+   * another.
+   */
   exclusively<T>(body: () => Promise<T>): Promise<T> {
     if (this.#name !== undefined)
       return navigator.locks.request(`${this.#name}-token`, body) as Promise<T>
@@ -217,8 +239,9 @@ export class Tabs {
           stopObserving()
           if (this.#engine === engine) this.#engine = undefined
           this.#stopping = engine.stop()
-          // The lock is normally held until the batch in progress ends. A frozen tab cannot end it, so it
-          // releases the lock at once: either the batch is dropped, or its transaction precedes the next leader's.
+          // The lock is normally held until the batch in progress ends. A frozen tab cannot finish
+          // the batch, so it releases the lock at once. That is safe: either the batch is dropped,
+          // or its transaction runs before those of the next leader.
           resolve(isFreezing ? undefined : this.#stopping)
         }
       })
@@ -262,7 +285,9 @@ export class Tabs {
     else if ('watch' in message) {
       this.#watched.delete(message.tab)
       if (message.watch.length > 0) this.#watched.set(message.tab, message.watch)
-      // A closed tab does not withdraw its list, so the latest lists come first.
+      // If the tabs together watch more users than the limit allows, prefer the most recent lists.
+      // An older list may belong to a closed tab, because a tab that closes does not remove its
+      // list.
       engine.dispatch({
         kind: 'watch',
         users: [...new Set([...this.#watched.values()].reverse().flat())].slice(
@@ -281,7 +306,8 @@ export class Tabs {
     if (this.#servedCalls.has(callId)) return
     this.#servedCalls.add(callId)
     const result = await engine.callKeys(call)
-    // The next leader runs a call that this one had no time for.
+    // If this leader closed before it could run the call, do not answer. The next leader will run
+    // it.
     if ('problem' in result && result.problem === CLOSED)
       return void this.#servedCalls.delete(callId)
     const finish = this.#calls.get(callId)
@@ -290,7 +316,7 @@ export class Tabs {
       return finish(result)
     }
     this.#post({ callId, result })
-    // A repetition may still be on its way.
+    // Remember the call a little longer, because a repeated request for it may still be on its way.
     setTimeout(() => this.#servedCalls.delete(callId), LEADER_TIMEOUT_MS)
   }
 

@@ -1,17 +1,28 @@
-// The limit on a grapheme cluster (UAX #29), which is what a reader sees as one character. It extends
-// proto/src/text.rs. Normalizing a cluster takes quadratic time, and laying it out up to cubic time.
+// Limits the length of a grapheme cluster (UAX #29), which is what a reader sees as one character.
+//
+// The limit extends the one in proto/src/text.rs. It is needed because normalizing a cluster takes
+// quadratic time, and laying it out takes up to cubic time.
 
 import { splitGraphemes } from 'unicode-segmenter/grapheme'
 
-/** Fits a letter with the 30 marks of stream-safe text (UAX #15, section 13). The longest emoji has 10. */
+/**
+ * The most code points in a cluster. This is enough for a letter with the 30 marks that stream-safe
+ * text allows (UAX #15, section 13). The longest emoji has 10 code points.
+ */
 const GRAPHEME_CODE_POINTS_MAX = 32
-/** A cluster has at most one ASCII character, apart from CR LF, so most text needs no segmentation. */
+/**
+ * A quick check that lets most text skip segmentation. A cluster has at most one ASCII character,
+ * apart from CR LF, so a long cluster must contain a long run of non-ASCII characters.
+ */
 const MAY_HAVE_LONG_GRAPHEME = new RegExp(`[^\\0-\\x7f]{${GRAPHEME_CODE_POINTS_MAX / 2}}`)
 const STARTS_WITH_MARK = /^\p{M}/u
 
 /**
- * Like `splitGraphemes`, but also joins what Chromium shapes as one cluster although UAX #29 splits it: any
- * mark, such as U+102C, and what follows a zero-width joiner, unless that is ASCII.
+ * Like `splitGraphemes`, but also keeps together what Chromium shapes as one cluster although UAX
+ * #29 splits it.
+ *
+ * Two things continue the previous cluster: any mark, such as U+102C, and any non-ASCII character
+ * that follows a zero-width joiner.
  */
 function* splitClusters(text: string): Generator<string> {
   let cluster = ''

@@ -1,11 +1,15 @@
-// The store's index of threads: for each root, the stored replies that are not deleted. It works
-// offline, and the cluster cannot see the thread of an encrypted message.
+// The store's index of threads: for each root, the stored replies that are not deleted. The device
+// needs its own index to work offline, and because the cluster cannot see the thread of an
+// encrypted message.
 
 import type { ConversationId } from './ids.js'
 import type { Message } from './records.js'
 import { between, numbered, type Position, type Tables } from './tables.js'
 
-/** Older replies of a longer thread appear only in the conversation's timeline. */
+/**
+ * The most replies that are indexed for one thread. If a thread has more, the older replies appear
+ * only in the conversation's timeline.
+ */
 export const REPLIES_MAX = 1_000
 
 /** `seq` is that of the root. `replies` are ascending. */
@@ -33,8 +37,11 @@ export async function indexReply(
 }
 
 /**
- * Returns the number of replies by root. The index is exact if `hasAllLater`: every message after `messages` is
- * stored. Otherwise the cluster's count, as of each root's copy, includes the replies that the index lacks.
+ * Returns the number of replies for each root.
+ *
+ * If `hasAllLater` is true, every message after `messages` is stored, so the index is exact.
+ * Otherwise the index may lack replies, so the root's own `replyCount` is used too. That count
+ * comes from the cluster, and is only as recent as the stored copy of the root.
  */
 export function replyCounts(
   threads: StoredThread[],

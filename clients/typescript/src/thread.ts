@@ -1,8 +1,12 @@
-// The observable view of one thread. It fetches the pages of history that the store lacks, a bounded
-// number at a time: those with the replies that the cluster lists. The cluster cannot list the thread
-// of an encrypted conversation, so there it fetches every page after the root.
+// The observable view of one thread.
 //
-// The listed copies are not stored, because only pages arrive in order with edits and deletions.
+// The view asks the cluster to list the thread's replies. For the replies that the store lacks, it
+// then fetches the history pages that contain them, a bounded number at a time. The cluster cannot
+// list a thread of an encrypted conversation, so in that case the view fetches every page after the
+// root.
+//
+// The cluster's listing includes copies of the replies, but they are not stored. Only history pages
+// are ordered relative to edits and deletions, so a copy from the listing could be outdated.
 
 import { invalid } from './errors.js'
 import { deriveConversationId, type ConversationId, type Peer } from './ids.js'
@@ -22,12 +26,15 @@ import type { ViewSource } from './timeline.js'
 import type { Thread, ThreadPage, ThreadPageOptions, ThreadSnapshot } from './types.js'
 import { HISTORY_PAGE_SIZE } from './wire.js'
 
-/** Pages that are fetched at first, and by each `loadMore`. */
+/** The most history pages that are fetched when the view opens, and for each `loadMore`. */
 const PAGES_PER_LOAD = 20
 /** The most requests for the list of one thread. */
 const LIST_PAGES_MAX = 100
 
-/** Asks the cluster for a page of a thread. Nothing authenticates it, so that of an encrypted conversation has no plaintext. */
+/**
+ * Asks the cluster for a page of a thread. Nothing authenticates the response, so in an encrypted
+ * conversation any plaintext is removed from it.
+ */
 export async function listThread(
   store: Store,
   rest: Pick<RestClient, 'thread'>,
@@ -47,11 +54,19 @@ export async function listThread(
 
 export function thread(source: ViewSource, peer: Peer, root: number): Thread {
   if (!Number.isSafeInteger(root) || root < 1) throw invalid('root', 'must be the seq of a message')
-  /** The store has every reply from the root up to, but not including, `next`. `change` is the last one that a channel skipped. */
+  /**
+   * The store has every reply from the root up to, but not including, `next`. `change` is the
+   * number of the last change that a channel's head had skipped when this was checked.
+   */
   let checked = { next: root, change: 0 }
   /** The `before` of each page that was requested since the last `loadMore`. */
   const requested = new Set<number>()
-  /** The root and the replies that the cluster listed and the store may lack. They are all that matter up to `upTo`. */
+  /**
+   * The cluster's listing of the thread.
+   *
+   * `missing` has the seqs of the root and of the listed replies that the store may lack. Up to the
+   * seq `upTo`, only those messages need to be fetched.
+   */
   let listed: { missing: number[]; upTo: number } | 'unasked' | 'pending' | 'unavailable' =
     'unasked'
 
@@ -71,7 +86,7 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
     const { id, first, last, left, skipped, encrypted } = conversation
     const change = skipped?.change ?? 0
     if (change !== checked.change || checked.next > last + 1) {
-      // The stored messages were discarded.
+      // The stored messages have been discarded since the last check, so start again from the root.
       checked = { next: root, change }
       if (listed !== 'pending') listed = 'unasked'
     }
@@ -88,7 +103,8 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
     if (!gap || left) return 0
     if (listed === 'unasked' && !encrypted && last - gap.first >= HISTORY_PAGE_SIZE) {
       listed = 'pending'
-      // Without the list, reading every page gives the same result.
+      // A failure of the listing is not an error. The view then reads every page, which gives the
+      // same result.
       void list(conversation)
         .catch(() => {
           listed = 'unavailable'
@@ -127,7 +143,8 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
       conversation,
       loading: isFetching || !isKnown,
       hasMore: before > 0 && !isFetching,
-      // The sender of an encrypted reply can name a relation or a handshake as its root.
+      // Do not show a root that is a relation or a handshake. Nothing keeps the sender of an
+      // encrypted reply from naming such a message as the root.
       root:
         rootMessage && !isControl(rootMessage) ? withPendingOps(rootMessage, ops, me) : undefined,
       replies: replies.map((reply) => withPendingOps(reply, ops, me)),

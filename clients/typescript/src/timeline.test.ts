@@ -34,7 +34,7 @@ function message(seq: number, over: Partial<Message> = {}): Message {
   }
 }
 
-/** A new device of alice, in a conversation whose log and read cursor are the cluster's. */
+/** A new device of Alice's. The cluster already has the conversation's log and her read cursor. */
 class Device implements ViewSource {
   readonly store = new Store(memoryStorage())
   readonly activity = new Activity(
@@ -88,7 +88,7 @@ class Device implements ViewSource {
     })
   }
 
-  /** Without it, the cluster does not answer. */
+  /** If this is false, the cluster does not answer requests to list a thread. */
   listsThreads = false
   listThread: ViewSource['listThread'] = async (_, root) => {
     if (!this.listsThreads) throw new Error('offline')
@@ -398,7 +398,8 @@ test('a consumer with empty storage resumes at the read cursor and skips what wa
     message(123, { deleted: true }),
   ]
   const device = new Device(log, 10)
-  // A delivery can come before the list, which alone has the read cursor.
+  // Messages can be delivered before the conversation list arrives, and only the list has the read
+  // cursor.
   await device.deliver()
   const handled: number[] = []
   new Consumer(
@@ -473,7 +474,10 @@ test('a run of reactions longer than the window does not hide their target', asy
 const reaction = {
   relation: { kind: 'reaction' as const, seq: 1, sender: bob.name, messageId: 'm1' },
 }
-/** Has 100 ordinary messages before and after the run. */
+/**
+ * Returns a log with a run of `length` special messages, and 100 ordinary messages on each side of
+ * it.
+ */
 const logWithRun = (length: number, over: Partial<Message>) => {
   return logOf(length + 200).map((one) =>
     one.seq > 100 && one.seq <= length + 100 ? { ...one, ...over } : one,

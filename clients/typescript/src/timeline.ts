@@ -1,7 +1,9 @@
-// The observable timeline: a view of the store that fetches what it lacks.
+// The observable timeline of a conversation: a view of the stored messages that fetches the missing
+// ones.
 //
-// Sequence numbers have no holes, so the stored messages show their own gaps. A snapshot has one
-// range without a gap, and the timeline fetches pages until that range fills its window.
+// A conversation's sequence numbers are consecutive, so a skipped number among the stored messages
+// shows a gap. A snapshot contains a single range of messages without a gap. The timeline fetches
+// history pages until that range fills its window.
 
 import type { Activity } from './activity.js'
 import type { CoreEvent } from './core.js'
@@ -25,7 +27,10 @@ import type { Store } from './store.js'
 import { replyCounts } from './thread-index.js'
 import type { ThreadPage, Timeline, TimelineOptions, TimelineSnapshot } from './types.js'
 
-/** How often one read follows runs of hidden messages further, before it returns what it has. */
+/**
+ * The most times that one read scans further along runs of hidden messages. After that, it returns
+ * what it has found so far.
+ */
 const SCANS_MAX = 10
 
 export interface ViewSource extends ChangeSource {
@@ -45,8 +50,11 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
   const { pageSize = 50, maxMessages = 1_000, start = 'end', hidesDeleted } = options
   const runs = new HiddenRuns()
   /**
-   * The newest `limit` messages before `until`, which is `ahead` messages after `anchor`. Once extended,
-   * it grows to keep those from `since` on. No count includes the messages that `runs` skips.
+   * The window consists of the newest `limit` messages before `until`. `until` is `ahead` messages
+   * after `anchor`.
+   *
+   * Once the window has been extended, it grows to keep all messages from `since` on. None of these
+   * counts includes the messages that `runs` skips.
    */
   let window = {
     limit: Math.min(pageSize, maxMessages),
@@ -57,21 +65,36 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
   }
   /** The stored messages in the window, including handshakes and relations. */
   let stored: Message[] = []
-  /** The window was moved away from `stored`, which need not stay in view. */
+  /**
+   * The window was moved to another position, so the messages in `stored` need not stay in view.
+   */
   let hasJumped = false
   const position = new ReadPosition(
     (seq) => source.request({ kind: 'read', conversation: getSnapshot().conversation.id, seq }),
     (seq) => runs.advance(seq + 1, 0),
   )
-  /** Until the conversation's entry has arrived, a device does not know what the user has read. */
+  /**
+   * Whether the read position is known. It is unknown until the conversation's list entry has
+   * arrived.
+   */
   let isPositionKnown = false
   let isEntryCurrent = false
-  /** Opening a conversation that is marked as unread clears the mark. A mark that is set while it is open stays. */
+  /**
+   * Whether this timeline has seen the conversation without an unread mark. Opening a conversation
+   * clears an existing mark, but a mark that is set while the conversation is open must stay.
+   */
   let wasSeenUnmarked = false
-  /** Whether the window moves to the read position: `always` until the caller moves it, then only while it follows new messages. */
+  /**
+   * When the window should move to the read position. The value is `always` until the caller moves
+   * the window. After that, the window moves to the read position only while it is following new
+   * messages.
+   */
   let seeksUnread: 'always' | 'atEnd' | 'never' = start === 'unread' ? 'always' : 'never'
 
-  /** A window that would reach the newest message, which is `last`, follows new ones. */
+  /**
+   * Returns where the window ends. If it would reach the newest message (`last`), it has no end, so
+   * that it follows new messages.
+   */
   function endAt(anchor: number, ahead: number, last: number): number {
     const until = runs.advance(anchor, ahead)
     return until > last ? Infinity : until
@@ -88,7 +111,7 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     }
   }
 
-  /** Like `nextPageToFetch`, for which a skipped run would be a gap. */
+  /** Like `nextPageToFetch`, but does not treat a skipped run as a gap. */
   function pageToFetch(
     conversation: Conversation,
     found: Message[],
@@ -109,7 +132,10 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     return index && runs.seqAt(index - 1) + 1
   }
 
-  /** Returns the range to show while the window has gaps: the one that the user is reading, or else the newest. */
+  /**
+   * Returns the gap-free range to show while the window has gaps. That is the range that the user
+   * is reading, or else the newest range.
+   */
   function rangeToShow(found: Message[]): Message[] {
     const ranges = splitAtGaps(found, (seq) => runs.advance(seq, 1))
     const followsEnd = window.until === Infinity && window.limit <= pageSize
@@ -131,7 +157,8 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
       seeksUnread
     ]
     if (!mustMove) return false
-    // A whole page had nothing unread, for example from before this user joined: continue near where the count points.
+    // A whole page had no unread message, for example because it is from before this user joined.
+    // Skip ahead, using the unread count to estimate where the unread messages begin.
     if (isAfter && isComplete && position.seq === end)
       position.seq = Math.max(position.seq, last - unread - 2 * pageSize)
     const context = Math.max(isBefore ? stored.length : 0, Math.ceil(pageSize / 2))
@@ -178,7 +205,8 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     const conversation = row ?? newConversation(id, peer)
     if (!isCurrent) source.request({ kind: 'list', request: { kind: 'entry', id } })
     if (runs.invalidate(conversation)) return read(scans)
-    // A user who has scrolled back keeps the position when a head skips more than the window holds.
+    // A head may have skipped more messages than the window can hold. If the user has scrolled
+    // back, keep the window at their position instead of following the new messages.
     const end = (stored.at(-1)?.seq ?? Infinity) + 1
     const isLeftBehind = keptFor(row) > maxMessages && conversation.last - end > pageSize
     if (until === Infinity && isLeftBehind && (await source.store.firstGap(id, end, end + 1))) {
@@ -244,7 +272,10 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
   }
 
   const { subscribe, getSnapshot, load } = new LiveQuery(source, empty(true), () => read())
-  /** Moves the window for the caller, who may be leaving unread messages behind. */
+  /**
+   * Moves the window because the caller asked for it. The caller may be skipping unread messages,
+   * so the window no longer moves back to them.
+   */
   const moveOnRequest = (limit: number, anchor: number, ahead = 0) => {
     seeksUnread = 'never'
     move(limit, anchor, ahead, getSnapshot().conversation.last)
@@ -287,7 +318,8 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
       const me = source.userId
       const { conversation } = getSnapshot()
       if (me && isPositionKnown) position.markSeen(conversation, stored, me, first, last)
-      // Reading the same position again moves nothing, and clears the mark.
+      // To clear the unread mark, report the current read position again. That does not move the
+      // cursor.
       if (!conversation.markedUnread) wasSeenUnmarked ||= isEntryCurrent
       else if (!wasSeenUnmarked)
         source.request({ kind: 'read', conversation: conversation.id, seq: conversation.read })

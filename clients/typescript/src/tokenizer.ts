@@ -1,7 +1,13 @@
-// Word matching for the search on the device. It follows node/search/src/{folding,tokenizer}.rs, with
-// lists of scripts and accents in place of the Unicode properties that JavaScript does not expose.
+// Word matching for the search on the device.
+//
+// It follows the same rules as node/search/src/{folding,tokenizer}.rs. Where those use Unicode
+// properties that JavaScript does not expose, this module uses explicit lists of scripts and
+// accents.
 
-/** A shorter last word must match whole. */
+/**
+ * The last word of a query matches as a prefix only if it has at least this many characters. A
+ * shorter one must match a whole word.
+ */
 const PREFIX_CHARS_MIN = 2
 
 /** Accents, Hebrew, Arabic and Syriac vowel points, nuktas, the tatweel, and invisible characters. */
@@ -12,9 +18,15 @@ const IGNORED = new RegExp(
     '\\u1ab0-\\u1aff\\u1dc0-\\u1dff\\u20d0-\\u20ff\\ufe20-\\ufe2f\\p{Me}\\p{Default_Ignorable_Code_Point}]',
   'gu',
 )
-/** Removing ignored characters can join runs of marks, and normalizing a run takes quadratic time. */
+/**
+ * Matches a run of more than 32 combining marks, so that it can be cut short. Removing ignored
+ * characters can join short runs into a long one, and normalizing a run takes quadratic time.
+ */
 const LONG_MARK_RUN = /(\p{M}{32})\p{M}+/gu
-/** Letters that have no decomposition, and letters that people interchange. */
+/**
+ * Replacements for letters that have no Unicode decomposition, and for letters that people use
+ * interchangeably.
+ */
 const VARIANTS: Record<string, string> = {
   ß: 'ss',
   æ: 'ae',
@@ -35,7 +47,9 @@ const VARIANTS: Record<string, string> = {
   '\u0629': '\u0647',
 }
 const VARIANT = new RegExp(`[${Object.keys(VARIANTS).join('')}]`, 'g')
-/** Scripts that join words, in which each character is a token. */
+/**
+ * The scripts that are written without spaces between words. In these, each character is a token.
+ */
 const UNSPACED =
   [
     'Han',
@@ -64,7 +78,8 @@ const SEPARATOR = /[^\p{Alphabetic}\p{N}\p{M}]/gu
 /** Removes the differences that a search ignores. */
 function normalize(text: string): string {
   if (/^[\0-\x7f]*$/.test(text)) return text.toLowerCase()
-  // The letters that a symbol such as ™ decomposes into must not extend the word next to it.
+  // First put separators around symbols. A symbol such as ™ decomposes into letters, which must not
+  // become part of the word next to it.
   return text
     .replace(/(?!\p{Alphabetic})\p{S}/gu, '\0$&\0')
     .normalize('NFKD')
@@ -132,7 +147,7 @@ export function parseQuery(query: string): ((text: string) => boolean) | undefin
     const spaced = text.replace(OPTIONAL_SPACE, ' ')
     const readings = spaced === text ? text : `${text} ${spaced}`
     const candidate = fold(readings)
-    // This rejects most texts without splitting them.
+    // A quick substring check, which rejects most texts without splitting them into tokens.
     if (!firstTokens.every((token) => candidate.includes(token))) return false
     const tokens = joinTokens(candidate)
     return (

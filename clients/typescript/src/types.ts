@@ -16,7 +16,7 @@ import type {
 } from './records.js'
 import type { ClientStorage } from './storage/storage.js'
 
-/** The response of `POST /v1/admin/users/{id}/sessions`. Pass it on whole. */
+/** The response of `POST /v1/admin/users/{id}/sessions`. Pass it to the client unchanged. */
 export interface SessionTokens {
   userId: string
   deviceId: string
@@ -26,19 +26,24 @@ export interface SessionTokens {
 }
 
 export interface TokenRequest {
-  /** No session is stored, the token expires soon, or the cluster refused it. */
+  /**
+   * Why a token is needed: no session is stored (`start`), the current token expires soon
+   * (`expiring`), or the cluster refused it (`rejected`).
+   */
   reason: 'start' | 'expiring' | 'rejected'
   /**
-   * A random id that lasts as long as the storage. The SDK sends it to the cluster, where it names this
-   * device, so most callbacks ignore it. Keep it as secret as the token.
+   * A random id that lasts as long as the storage. The SDK sends it to the cluster to identify this
+   * device, so most callbacks can ignore it. Keep it as secret as the token.
    */
   installationId: string
 }
 
 /**
- * Asks the application's backend for a session that it minted, or for its issuer's JWT. Return
- * `null` if the user is no longer signed in to the application. If it throws, the client tries
- * again later.
+ * A callback that gets credentials from the application's backend: a session that the backend
+ * minted, or a JWT from its issuer.
+ *
+ * Return `null` if the user is no longer signed in to the application. If the callback throws, the
+ * client tries again later.
  */
 export type TokenProvider = (
   request: TokenRequest,
@@ -58,8 +63,11 @@ export type ClientOptions = {
   skipBacklog?: boolean
 } &
   /**
-   * `userId` selects the stored session, so that a page load needs no new one. It is the user's id in
-   * Synod, or the `sub` of their tokens. The two differ only if the issuer has a `user_claim`.
+   * `userId` selects the stored session, so that a page load can reuse it instead of getting a new
+   * one.
+   *
+   * It is either the user's id in Synod, or the `sub` claim of their tokens. The two differ only if
+   * the issuer is configured with a `user_claim`.
    */
   (
     | { userId: string; token: TokenProvider }
@@ -72,11 +80,17 @@ export interface SendOptions {
   custom?: CustomData
   /** The `seq` of the message that this one answers. */
   replyTo?: number
-  /** The `seq` of the root of the thread that this message belongs to. Such a message keeps the conversation's draft. */
+  /**
+   * The `seq` of the root of the thread that this message belongs to. Sending a message to a thread
+   * does not clear the conversation's draft.
+   */
   thread?: number | undefined
   /** Attachments. They are uploaded first, and an interrupted upload resumes. See also `describeFile`. */
   files?: (File | FileToSend)[]
-  /** Up to 64 user ids. By convention the text has `@<user id>` for each. `messages.update` changes them. */
+  /**
+   * The ids of up to 64 mentioned users. By convention, the text contains `@<user id>` for each of
+   * them. Use `messages.update` to change them later.
+   */
   mentions?: string[]
   /** Mentions every member of a group or channel. By convention the text has `@all`. Needs the capability `mention_all`. */
   mentionAll?: boolean | undefined
@@ -96,14 +110,20 @@ export interface Draft {
 
 /** The pinned messages of a conversation. */
 export interface PinnedMessages {
-  /** Newest first, with this user's queued pins applied. Those that are still being fetched are missing. */
+  /**
+   * The pinned messages, newest first, with this user's queued pin changes applied. Messages that
+   * are still being fetched are left out.
+   */
   messages: Message[]
   /** The number of pinned messages, including those beyond the view's `limit`. */
   count: number
   loading: boolean
 }
 
-/** What `messages.update` replaces. An absent field is kept, and null removes one. */
+/**
+ * The fields that `messages.update` replaces. A field that is absent keeps its value, and a field
+ * that is null is removed.
+ */
 export interface MessageUpdate {
   text?: string
   custom?: CustomData | null
@@ -111,8 +131,11 @@ export interface MessageUpdate {
 }
 
 /**
- * The unread messages that notify the user: none of a muted conversation, and only the mentions at the level
- * `mentions`. `conversations` also counts those that are marked as unread. If `capped`, there may be more.
+ * Counts the unread messages that notify the user. A muted conversation adds none, and one with the
+ * notification level `mentions` adds only its mentions.
+ *
+ * `conversations` also counts the conversations that are marked as unread. If `capped` is set,
+ * there may be more.
  */
 export interface UnreadTotal {
   messages: number
@@ -130,17 +153,26 @@ export interface ThreadPageOptions {
   after?: number | null | undefined
   limit?: number | undefined
 }
-/** Oldest first, without deleted replies. The first page starts with the root, which has `replyCount`. `next` is null at the end. */
+/**
+ * A page of a thread, oldest first, without deleted replies. The first page starts with the root
+ * message, which has `replyCount`. `next` is null on the last page.
+ */
 export interface ThreadPage {
   messages: Message[]
   next: number | null
 }
 
-/** A value that changes. Both functions are bound, and fit React's `useSyncExternalStore`. */
+/**
+ * A value that changes. Both functions are bound, so they can be passed directly to React's
+ * `useSyncExternalStore`.
+ */
 export interface Observable<T> {
   /** Calls `listener` after each change, until the returned function is called. */
   subscribe(this: void, listener: (snapshot: T) => void): () => void
-  /** Returns the same object until the value changes. It is kept current only while subscribed to. */
+  /**
+   * Returns the current value. It is the same object until the value changes. The value is kept up
+   * to date only while there is a subscriber.
+   */
   getSnapshot(this: void): T
 }
 
@@ -154,13 +186,15 @@ export interface ConnectionState {
   status: 'connecting' | 'online' | 'offline'
   transport?: 'websocket' | 'webtransport' | undefined
   /**
-   * Why the client is offline, if it knows: for example the code `suspended`. The code `unavailable`
-   * means that several attempts have found no node that can serve, and also occurs while `online`.
+   * Why the client is offline, if it knows: for example, an error with the code `suspended`.
+   *
+   * The code `unavailable` means that several attempts have found no node that can serve requests.
+   * That code can also occur while the status is `online`.
    */
   error?: SynodError | undefined
 }
 
-/** Selects conversations. An absent field matches both values. */
+/** Selects conversations. A field that is absent does not restrict the selection. */
 export interface ConversationFilter {
   pinned?: boolean | undefined
   archived?: boolean | undefined
@@ -174,15 +208,23 @@ export interface ConversationFilter {
 export interface FoundConversations {
   /** Up to 30, most recently active first. */
   conversations: Conversation[]
-  /** The `after` of the next request; null if the whole list was searched. */
+  /**
+   * The value to pass as `after` to continue the search. It is null if the whole list was searched.
+   */
   next: string | null
   /** A part of the cluster did not answer, so matches may be missing. */
   incomplete: boolean
 }
 
-/** What the operator lets users do. `backend` leaves an action to the application's backend. */
+/**
+ * What the operator lets users do. The value `backend` means that only the application's backend
+ * may perform the action.
+ */
 export interface Policies {
-  /** `contacts` are the users with whom one shares a group. */
+  /**
+   * Whom a user may start a direct conversation with. `contacts` means the users with whom they
+   * share a group.
+   */
   startDirect: 'anyone' | 'contacts' | 'backend'
   createGroup: 'anyone' | 'backend'
   setRetention: 'anyone' | 'backend'
@@ -194,21 +236,29 @@ export interface Policies {
 }
 
 export interface PolicySnapshot extends Policies {
-  /** This device has never fetched them, and the other fields have the cluster's defaults. */
+  /**
+   * True if this device has never fetched the policies. The other fields then have the cluster's
+   * default values.
+   */
   loading: boolean
 }
 
 export interface ConversationList {
   /**
-   * The top of the list, most recently active first. Up to 100 older pinned conversations follow,
-   * unless the filter has `pinned`, or selects the unread or the archived ones.
+   * The top of the list, most recently active first.
+   *
+   * Up to 100 older pinned conversations are appended. They are not appended if the filter sets
+   * `pinned`, or if it selects the unread or the archived conversations.
    */
   conversations: Conversation[]
   /** The outbox of all conversations, oldest first. */
   pending: PendingMessage[]
   /** Entries of this window have yet to be fetched. */
   loading: boolean
-  /** The list goes on after `conversations`, even if that is empty. */
+  /**
+   * The list has more entries after `conversations`. This can be true even if `conversations` is
+   * empty.
+   */
   hasMore: boolean
 }
 
@@ -229,14 +279,25 @@ export interface PartialMessage {
 /** Show `messages`, then `partials`, then `pending`. */
 export interface TimelineSnapshot {
   conversation: Conversation
-  /** Oldest first and without a gap, with this user's queued edits, deletions and reactions applied. A key change is included if it has `newDevices`. */
+  /**
+   * The messages, oldest first and without a gap. This user's queued edits, deletions and reactions
+   * are already applied.
+   *
+   * A handshake that changes the encryption keys is included if it has `newDevices`.
+   */
   messages: Message[]
   partials: PartialMessage[]
   /** Own messages that the cluster has not acknowledged, including refused ones. */
   pending: PendingMessage[]
-  /** Changes to the group, such as added members. Each belongs after the message `after`. */
+  /**
+   * Changes to the group, such as added members. Show each after the message whose `seq` is the
+   * change's `after`.
+   */
   changes: Change[]
-  /** The number of replies, by the `seq` of a root among `messages`. While `hasNewer`, it may be out of date. */
+  /**
+   * The number of replies to each thread root in `messages`, keyed by the root's `seq`. While
+   * `hasNewer` is true, the numbers may be out of date.
+   */
   replyCounts: Record<number, number>
   /** The `seq` of the oldest unread message, if it is among `messages`. It advances as they are read. */
   firstUnread: number | undefined
@@ -250,18 +311,28 @@ export interface TimelineSnapshot {
 }
 
 export interface TimelineOptions {
-  /** Messages at first, and added by each `loadOlder` and `loadNewer`. Defaults to 50. */
+  /**
+   * The number of messages that the window starts with, and that each `loadOlder` and `loadNewer`
+   * adds. Defaults to 50.
+   */
   pageSize?: number
-  /** The most messages in a snapshot; the far end is dropped. Defaults to 1,000. */
+  /**
+   * The most messages in a snapshot. When the window grows beyond this, messages are dropped from
+   * its other end. Defaults to 1,000.
+   */
   maxMessages?: number
   /**
+   * Where the window starts. Defaults to `end`.
+   *
    * With `unread`, the window starts around the first unread message. It also stops following new
-   * messages before that one would leave it. Defaults to `end`.
+   * messages when they would push the first unread message out of the window.
    */
   start?: 'end' | 'unread'
   /**
-   * Tells which deleted messages the application does not show. The window leaves out long runs of
-   * them, as it does with edits and reactions, so that they do not take the place of other messages.
+   * Returns true for a deleted message that the application does not show.
+   *
+   * The window leaves out long runs of such messages, as it does with edits and reactions, so that
+   * they do not take the place of visible messages.
    */
   hidesDeleted?: (
     message: Message,
@@ -280,16 +351,21 @@ export interface Timeline extends Loadable<TimelineSnapshot> {
   /** Marks the conversation as read if the window has its newest message. Like `markSeen`, it also removes `markedUnread`. */
   markRead(this: void): void
   /**
-   * Marks the messages from `first` to `last` as read. It does nothing while an earlier message is
-   * unread, since there is one read cursor. It may be called on every scroll event. Returns the
-   * `seq` up to which nothing is unread.
+   * Marks the messages from `first` to `last` as read, and returns the `seq` up to which nothing is
+   * unread. It may be called on every scroll event.
+   *
+   * It does nothing while an earlier message is unread, because a conversation has a single read
+   * cursor, which cannot skip a message.
    */
   markSeen(this: void, first: number, last: number): number
 }
 
 export interface ThreadSnapshot {
   conversation: Conversation
-  /** Undefined until it is fetched, and if it expired or predates this user's joining. */
+  /**
+   * The thread's first message. It is undefined until it is fetched, and stays undefined if it has
+   * expired or was sent before this user joined.
+   */
   root: Message | undefined
   /** The newest 1,000, oldest first, without deleted ones. */
   replies: Message[]
@@ -318,16 +394,22 @@ export interface Presence {
   online: boolean
   /** 0 if the user was never online. */
   lastSeen: number
-  /** False if this user may not see it, in which case the other fields say nothing. */
+  /**
+   * False if this user may not see the other user's presence. The other fields are then
+   * meaningless.
+   */
   allowed: boolean
   /**
-   * Set, with `allowed: false`, while the state is unknown because the node has no room to watch this
-   * user. The client asks again by itself.
+   * Set, together with `allowed: false`, while the presence is unknown because the node has no
+   * capacity to watch this user. The client asks again by itself.
    */
   pending?: true
 }
 
-/** `message` is the result of the change; undefined if this device does not have the message. */
+/**
+ * A change to a message. `message` is the message after the change, or undefined if this device
+ * does not have the message.
+ */
 export interface MessageChangeEvent {
   conversation: ConversationId
   seq: number
@@ -338,7 +420,7 @@ export interface MessageChangeEvent {
 /** How much of a pending message's files is uploaded. Fractions are of bytes, from 0 to 1. */
 export interface UploadProgress {
   messageId: string
-  /** Of all its files. */
+  /** The uploaded fraction of all of the message's files together. */
   fraction: number
   /** The position in `files` of the file that is being uploaded. Those before it are complete. */
   fileIndex: number
@@ -347,7 +429,10 @@ export interface UploadProgress {
 
 /** Event names and their payloads. Every tab gets every event. */
 export interface ClientEvents {
-  /** A message from another device arrived; `own` if that device is this user's. History is no event. */
+  /**
+   * A message from another device arrived. `own` is true if that device is this user's. Messages
+   * that are loaded from the history cause no event.
+   */
   message: { message: Message; own: boolean }
   /** The cluster acknowledged a message of this device. */
   sent: { message: Message }
@@ -355,17 +440,28 @@ export interface ClientEvents {
   deleted: MessageChangeEvent
   /** An empty `reaction` removes the user's reaction. */
   reaction: MessageChangeEvent & { reaction: string }
-  /** An empty `text` means that the answer was withdrawn, or that a reader has asked its writer to stop. */
+  /**
+   * The text so far of a streamed answer. An empty `text` means that the answer was withdrawn, or
+   * that a reader has asked its writer to stop.
+   */
   partial: PartialMessage
   typing: { conversation: ConversationId; user: string; typing: boolean }
   presence: Presence
-  /** All other members have received, and have read, the messages up to these sequence numbers, but not read `unreadable`. Never in a channel. */
+  /**
+   * All other members have received the messages up to `delivered`, and have read those up to
+   * `read`, except the ones in `unreadable`. Channels never have this event.
+   */
   receipt: { conversation: ConversationId; delivered: number; read: number; unreadable: SeqRange[] }
-  /** `changed` comes with the `change`, which may be a pin. `left` also means a removal or a deleted group. */
+  /**
+   * A conversation was added, changed or left.
+   *
+   * With the type `changed`, `change` describes the change, which may also be a pin. The type
+   * `left` is also used when the user was removed or the group was deleted.
+   */
   conversation: { type: 'added' | 'changed' | 'left'; conversation: Conversation; change?: Change }
   progress: UploadProgress
   connection: ConnectionState
-  /** A user signed in, or with undefined signed out, possibly in another tab. */
+  /** A user signed in or out, possibly in another tab. `userId` is undefined after a sign-out. */
   session: { userId: string | undefined }
   /** A failure that no call is waiting for. Without a listener it is logged. */
   error: Error
@@ -386,9 +482,12 @@ export interface SearchOptions {
 export interface SearchCursor {
   /** The oldest message that was returned. */
   last: Pick<Message, 'at' | 'conversation' | 'seq'>
-  /** The `before` of the cluster's page to read; null after its last one. */
+  /**
+   * The `before` parameter with which to request the cluster's current page of results. It is null
+   * once the cluster's last page has been read.
+   */
   before: string | null
-  /** The matches of that page that were returned already. */
+  /** The matches on the cluster's current page that have already been returned. */
   returned: string[]
 }
 
@@ -398,11 +497,16 @@ export interface SearchResult {
   /** Set if there may be older matches. */
   next?: SearchCursor
   /**
-   * How much of the unencrypted conversations the cluster searched. Unless it is `complete`, messages
-   * that this device has not stored may be missing. `skipped` is the result of `deviceOnly`.
+   * How completely the cluster searched the unencrypted conversations. `skipped` means that
+   * `deviceOnly` was set.
+   *
+   * Unless the value is `complete`, the result may lack messages that this device has not stored.
    */
   server: 'complete' | 'incomplete' | 'unavailable' | 'skipped'
-  /** Set if it is `incomplete` because the cluster is indexing a large history. Search again: each time finds older messages. */
+  /**
+   * Set if the search is `incomplete` because the cluster is still indexing a large history. Search
+   * again: each new search finds older messages.
+   */
   indexing?: true
   /** Why the cluster's search is `unavailable`. */
   error?: SynodError
@@ -411,26 +515,36 @@ export interface SearchResult {
 export interface MemberVerification {
   userId: string
   /**
-   * `unapproved`: the user is verified, but has a device that they have not approved. Either it is here,
-   * which pauses sending, or the warning about it has not been dismissed. `changed`: they have had another
-   * identity since, or version 0.1 verified them. That pauses sending too.
+   * - `unapproved`: the user is verified, but has a device that they have not approved. Either that
+   *   device is in this conversation, which pauses sending, or the warning about it has not been
+   *   dismissed.
+   * - `changed`: the user's identity has changed since they were verified, or they were verified
+   *   with version 0.1. This pauses sending too.
    */
   state: 'unverified' | 'verified' | 'unapproved' | 'changed'
   devices: string[]
 }
 
 export interface Verifications {
-  /** The other users in an encrypted conversation who have a device or are verified, ordered by id. Empty while this device has no keys. */
+  /**
+   * The other users in an encrypted conversation, ordered by id. Only users who have a device or
+   * are verified are listed. Empty while this device has no keys.
+   */
   members: MemberVerification[]
-  /** All of them are verified, every device is approved, and there is no warning. Only then show the conversation as verified. */
+  /**
+   * True if all of `members` are verified, every device is approved, and there is no warning. Show
+   * the conversation as verified only if this is true.
+   */
   verified: boolean
   loading: boolean
 }
 
 export interface IdentityStatus {
   /**
-   * Of this device. `superseded`: another device has reset the identity, so this one needs approval
-   * again. `unknown`: the cluster has not answered yet.
+   * The state of this device.
+   *
+   * - `superseded`: another device has reset the identity, so this one needs approval again.
+   * - `unknown`: the cluster has not answered yet.
    */
   state: 'unknown' | 'approved' | 'unapproved' | 'superseded'
   /** Set while this device needs approval. It is a secret: show it to the user, who types it on an approved device. */
@@ -441,8 +555,11 @@ export interface IdentityStatus {
 }
 
 /**
- * This user's identity key, which contacts verify, and which signs the devices that the user approves.
- * A user's first device is approved at once, and so is one that unlocks the key backup. All functions are bound.
+ * This user's identity key. Contacts verify this key, and it signs the devices that the user
+ * approves.
+ *
+ * A user's first device is approved at once, and so is a device that unlocks the key backup. All
+ * functions are bound.
  */
 export interface Identity extends Loadable<IdentityStatus> {
   /** Asks the cluster for this user's devices now. */
@@ -465,7 +582,7 @@ export interface KeyBackupStatus {
   stopped?: 'replaced' | 'deleted' | undefined
   /** The number of entries that wait to be uploaded. */
   pending: number
-  /** The backup has all that this device has decrypted. */
+  /** The backup contains everything that this device has decrypted. */
   uploaded: boolean
   /** From 0 to 1 while a restore runs. */
   restoreProgress?: number | undefined
@@ -488,13 +605,16 @@ export interface KeyBackup extends Loadable<KeyBackupStatus> {
    * for a malformed key, with `wrong_recovery_key`, or with `not_found` if there is no backup.
    */
   unlock(this: void, recoveryKey: string): Promise<void>
-  /** Resolves once no restore runs, or the client is closed. */
+  /** Resolves once no restore is running, or once the client is closed. */
   restored(this: void): Promise<KeyBackupStatus>
   /** Like `create`, but discards any existing backup. The new one starts with what this device has. */
   replace(this: void): Promise<string>
   /** Deletes the backup from the cluster. Devices keep their messages. */
   delete(this: void): Promise<void>
-  /** Asks the cluster now whether the backup exists. An observed status does that by itself, at most once a minute. */
+  /**
+   * Asks the cluster now whether the backup exists. While the status has subscribers, this happens
+   * automatically, at most once a minute.
+   */
   refresh(this: void): Promise<void>
   /**
    * Whether `signOut` would erase decrypted messages that are not in the backup. It first waits up
@@ -517,12 +637,12 @@ export interface Group {
   /** Applies to a channel; `admins` if it is absent. */
   posting?: Posting | undefined
   name: string
-  /** Of a channel, only the owners and admins. */
+  /** The members. For a channel, this has only the owners and admins. */
   members: Member[]
   memberCount: number
   /** This user's role. */
   role: Role
-  /** What this user may do here. A node of version 0.2 does not say. */
+  /** What this user may do in the group. A node of version 0.2 does not report this. */
   capabilities?: Capability[] | undefined
   /** The application's backend owns the group. */
   managed?: boolean
@@ -531,7 +651,10 @@ export interface Group {
   avatar?: string
   custom?: CustomData
 }
-/** Members in ascending order of their ids. `next` is the `after` of the next page; null at the end. */
+/**
+ * A page of members, in ascending order of their ids. `next` is the value to pass as `after` for
+ * the next page, or null on the last page.
+ */
 export interface MemberPage {
   members: Member[]
   next: string | null

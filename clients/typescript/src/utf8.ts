@@ -6,12 +6,18 @@ import { isWellFormed } from './json.js'
 
 const ESCAPES = Array.from({ length: 256 }, (_, byte) => `%${byte.toString(16).padStart(2, '0')}`)
 
-/** Uses the one UTF-8 decoder that ECMAScript has. It throws if the bytes are invalid. */
+/**
+ * Decodes UTF-8 with `decodeURIComponent`, the only UTF-8 decoder in ECMAScript itself. Throws if
+ * the bytes are invalid.
+ */
 function decodeAsUri(bytes: Uint8Array): string {
   return decodeURIComponent(Array.from(bytes, (byte) => ESCAPES[byte]).join(''))
 }
 
-/** Decodes UTF-8. Invalid bytes become U+FFFD; without `TextDecoder`, so does the whole text. */
+/**
+ * Decodes UTF-8. Invalid bytes become U+FFFD. In a runtime without `TextDecoder`, invalid bytes
+ * make the whole text a single U+FFFD.
+ */
 export function decodeUtf8(bytes: Uint8Array): string {
   if (typeof TextDecoder !== 'undefined') return new TextDecoder().decode(bytes)
   try {
@@ -21,7 +27,8 @@ export function decodeUtf8(bytes: Uint8Array): string {
   }
 }
 
-// The library's other means is a global polyfill, which a package must not install for its application.
+// Give the protobuf library our own decoder. The alternative would be a global polyfill, which a
+// package must not impose on its application.
 if (typeof TextDecoder === 'undefined') {
   const encoder = new TextEncoder()
   configureTextEncoding({

@@ -52,7 +52,10 @@ export type ClientFrame =
       heads?: boolean
     }
   | { type: 'background'; background: boolean }
-  /** `predecessor`: the fingerprint of this device's last stored message there, 0 for none. */
+  /**
+   * `predecessor` is the fingerprint of this device's last stored message in the conversation, or 0
+   * if there is none.
+   */
   | { type: 'send'; tag: number; message: OutgoingMessage; predecessor: number }
   | { type: 'change'; tag: number; op: MessageOp }
   | {
@@ -99,7 +102,7 @@ export type ServerFrame =
       markedUnread: boolean
       clearedUpTo: number | undefined
     }
-  /** The node may have dropped news of the conversation list. */
+  /** The node may have dropped updates to the conversation list. */
   | { type: 'listChanged' }
   | {
       type: 'status'
@@ -142,9 +145,12 @@ export type ServerFrame =
   | { type: 'other' }
 
 export const HISTORY_PAGE_SIZE = 50
-/** A node refuses longer frames, and sends none. */
+/** The maximum size of a frame. A node refuses longer frames, and never sends one. */
 export const FRAME_BYTES_MAX = 1 << 20
-/** Messages, changes or users in one frame: several times what a node sends. */
+/**
+ * The most messages, changes or users that the client accepts in one frame. This is several times
+ * what a node sends.
+ */
 const FRAME_ITEMS_MAX = 2_048
 /** The most users that one change adds. */
 const MEMBERS_MAX = 1_024
@@ -285,8 +291,10 @@ function fromProtoRelation({ kind, seq, sender, messageId }: pb.Relation): Relat
 }
 
 /**
- * Only the asset paths are sent in plaintext, so that members may fetch them. File names stay
- * inside the ciphertext.
+ * Builds the wire body of an encrypted message.
+ *
+ * Of its attachments, only the asset paths are sent in plaintext, so that the cluster lets the
+ * members fetch them. File names stay inside the ciphertext.
  */
 function toEncryptedBody(
   { files, at, relation }: OutgoingMessage,
@@ -336,7 +344,10 @@ function optionalContent(body: pb.MessageBody | undefined): {
   }
 }
 
-/** @internal Ignores `system`, which the cluster cannot check inside a ciphertext. */
+/**
+ * @internal Decodes the plaintext of an encrypted message. It ignores the `system` flag, because
+ * the cluster cannot check who set that flag inside a ciphertext.
+ */
 export function decodeBody(
   bytes: Uint8Array,
 ): Pick<
@@ -385,7 +396,10 @@ function toProtoChange(
   return { ...target, op: { case: kind, value: text } }
 }
 
-/** An empty message has two bytes, and takes a kilobyte once it is decoded. So they are counted first. */
+/**
+ * Throws if a frame has too many items. They are counted before the frame is decoded, because an
+ * empty message takes two bytes on the wire but a kilobyte of memory once decoded.
+ */
 function checkFrameSize(bytes: Uint8Array): void {
   if (bytes.length > FRAME_BYTES_MAX)
     throw new RangeError(`frame of ${bytes.length} bytes exceeds the limit`)

@@ -54,7 +54,9 @@ function jwt(claims, seconds) {
   return `${signed}.${sign(null, Buffer.from(signed), issuer.privateKey).toString('base64url')}`
 }
 
-/** Connects a user. `client.log` has its events, and `client.gets` waits for one. */
+/**
+ * Connects a user. `client.log` records the client's events, and `client.gets` waits for an event.
+ */
 async function connect(userId, options = {}) {
   if (!options.token) await synod.putUser(userId)
   const client = await createClient({
@@ -89,7 +91,8 @@ async function collect(iterable) {
   return all
 }
 
-// This timeout names the test that hangs. The longer one in package.json ends the process, even in an endless loop.
+// There are two timeouts. This one reports which test hangs. The longer one in package.json ends
+// the process, which works even in an endless loop.
 describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), 'synod-sdk-'))
@@ -397,7 +400,8 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       return bot.send(message.peer, `re ${message.text}`, { replyTo: message.seq })
     }
     const first = await connect('bot')
-    // It dies after answering the second message, with that one unread and the third delivered.
+    // The first consumer dies after answering the second message. At that point, the second message
+    // is still unread, and the third has been delivered.
     first.consume(async (message) => {
       await answer(first, message)
       if (message.text === 'two') await new Promise(() => {})
@@ -567,7 +571,8 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
         [first.text],
       )
 
-      // The node holds a confirmation back for a moment, and the mark must not overtake it.
+      // The node holds a read confirmation back for a moment. The request that marks the
+      // conversation as unread must not overtake it.
       laptop.inbox.markRead(last)
       await laptop.inbox.markUnread(team)
       await both(
@@ -786,7 +791,8 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
   test('the Slack example passes its tests, and its sample and a later export are imported', async () => {
     const example = join(REPOSITORY, 'clients/examples/slack-import')
     await run(example, 'npm', ['install', '--prefer-offline', '--no-save'])
-    // With this variable, the tests would report to this runner and not by their exit code.
+    // Unset `NODE_TEST_CONTEXT`. Otherwise the example's tests would report to this runner instead
+    // of through their exit code.
     await run(example, 'npm', ['test'], { NODE_TEST_CONTEXT: undefined })
     const copy = join(directory, 'slack')
     await cp(join(example, 'sample'), copy, { recursive: true })
@@ -878,7 +884,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     await friend.gets('message', (event) => event.message.text === 'written offline ✈')
     assert.equal((await last.client.account.devices()).length, 1)
 
-    // An encrypted group is unreadable and refuses sends, but holds up nothing else.
+    // This client cannot read or send in an encrypted group, but that must not block anything else.
     await connect('yan')
     const secret = await friend.groups.create('Secret', ['xia', 'yan'])
     await until('yan has published keys', () =>
@@ -996,7 +1002,8 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       client.conversations.subscribe(() => {})
       client.timeline(direct('lee')).subscribe(() => {})
       await client.send(direct('lee'), 'note to self')
-      // An idle worker of the encryption module must not keep the process alive, nor let it end early.
+      // The encryption module's worker must not keep the process alive while it is idle, and must
+      // not let the process end early.
       await client.encryption.enable(direct('lee-friend'))
       await client.send(direct('lee-friend'), 'sealed')
       const unanswered = client.send(direct('lee'), 'too late').catch((error) => error.code)

@@ -1,6 +1,8 @@
-// Follows docs/guides/add-chat.md and the pages of the three products in a temporary directory: packs the
-// packages, installs them into copies of the examples, and runs them against `synod dev`. If
-// `SYNOD_SCREENSHOTS` names a directory, it gets pictures of the pages.
+// Tests the steps of docs/guides/add-chat.md and of the pages of the three example products.
+//
+// In a temporary directory, it packs the packages, installs them into copies of the examples, and
+// runs those against `synod dev`. If `SYNOD_SCREENSHOTS` names a directory, screenshots of the
+// pages are saved there.
 
 import assert from 'node:assert/strict'
 import { cp, mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises'
@@ -28,14 +30,17 @@ const APP_PORT = PORT_BASE + 15
 const WEBHOOK_PORT = PORT_BASE + 16
 const VITE_PORT = PORT_BASE + 17
 const SECOND_NODE_PORT = PORT_BASE + 20
-/** The first of three. */
+/** The first of three ports, one for each product. */
 const PRODUCT_PORT = PORT_BASE + 25
 const PRODUCTS = ['marketplace', 'support-inbox', 'assistant']
 const DESKTOP = { width: 1100, height: 760 }
 const PHONE = { width: 375, height: 700 }
 const NAMES = { U01ANN: 'Ann', U02BEN: 'Ben', bot: 'Bot', support: 'Support' }
 const SDK = join(REPOSITORY, 'clients/typescript')
-/** The guide runs the Slack example, but does not print it. */
+/**
+ * The files of the examples. The Slack example is left out, because the guide runs it but does not
+ * print its source.
+ */
 const FILES = (
   await run(join(REPOSITORY, 'clients/examples'), 'git', [
     'ls-files',
@@ -98,7 +103,7 @@ describe('the examples', { timeout: 10 * TIMEOUT_MS }, () => {
 
   async function open(url) {
     const page = await browser.newPage({ viewport: DESKTOP, ignoreHTTPSErrors: true })
-    // The trial provider's form asks for a web font.
+    // Block the web font that the trial identity provider's form requests.
     await page.route('https://fonts.googleapis.com/**', (route) => route.abort())
     page.setDefaultTimeout(TIMEOUT_MS)
     page.on('pageerror', (error) => errors.push(String(error)))
@@ -200,7 +205,8 @@ describe('the examples', { timeout: 10 * TIMEOUT_MS }, () => {
     await run(app, 'npm', ['install', '--prefer-offline', '--no-audit', ...packages])
     for (const name of ['sdk', 'elements'])
       assert.ok((await readdir(join(app, 'node_modules/@synod', name))).includes('LICENSE'))
-    // A server that renders pages imports the elements too.
+    // The package must also be importable outside a browser, because server-side rendering imports
+    // the elements too.
     await run(app, process.execPath, ['--eval', "import('@synod/elements')"])
     for (const name of ['sdk', 'elements']) {
       const path = join(app, 'node_modules/@synod', name, 'dist/e2ee/THIRD-PARTY-LICENSES.md')

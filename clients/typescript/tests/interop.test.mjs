@@ -1,4 +1,4 @@
-// A real node with other people's software: an OpenID Connect provider, and a client generator.
+// Tests a real node with third-party software: an OpenID Connect provider, and a client generator.
 // `GENERATOR=openapi-generator` selects the second generator, which needs Java.
 
 import assert from 'node:assert/strict'
@@ -73,7 +73,7 @@ describe('other software', { timeout: 10 * TIMEOUT_MS, concurrency: true }, () =
     const request = `req -x509 -newkey rsa:2048 -nodes -keyout provider.key -out provider.pem
       -subj /CN=provider -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE`
     await run(directory, 'openssl', request.split(/\s+/))
-    // The provider is still down.
+    // Start the node while the identity provider is not running yet.
     node = await startNode(
       directory,
       NODE_PORT,

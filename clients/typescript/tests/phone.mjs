@@ -1,6 +1,8 @@
-// Runs the built package in a context that has only the globals of React Native: no `crypto`,
-// `TextDecoder`, `structuredClone`, IndexedDB, `window`, `document` or `navigator`. As there, a response
-// has no `body` stream, and a signal has no `throwIfAborted`.
+// Runs the built package in a context that has only the globals of React Native.
+//
+// The context has no `crypto`, `TextDecoder`, `structuredClone`, IndexedDB, `window`, `document` or
+// `navigator`. As in React Native, a response has no `body` stream, and a signal has no
+// `throwIfAborted`.
 
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
@@ -23,7 +25,8 @@ export async function bundle() {
       lib: { entry: join(root, 'dist/index.js'), formats: ['iife'], name: 'sdk' },
     },
   })
-  // Metro rejects `import.meta`, with which the other runtimes find the encryption module.
+  // The bundle must not refer to the encryption module. Other runtimes locate that module with
+  // `import.meta`, which Metro, React Native's bundler, rejects.
   assert.doesNotMatch(output[0].code, /e2ee\.wasm|application\/wasm/)
   return output[0].code
 }
@@ -36,8 +39,8 @@ class PlainAbortController extends AbortController {
 }
 
 /**
- * Starts an app whose AsyncStorage is the map `items`. While `isOffline`, its requests fail. `kill` stops its
- * timers, sockets and writes without telling it.
+ * Starts an app whose AsyncStorage is the map `items`. If `isOffline` is set, the app's requests
+ * fail. The returned `kill` stops the app's timers, sockets and writes without notifying the app.
  */
 export function startApp(script, items, { isOffline = false } = {}) {
   const timers = new Set()
@@ -78,7 +81,8 @@ export function startApp(script, items, { isOffline = false } = {}) {
       return socket
     },
   })
-  // The libraries check for this context's own `Uint8Array`.
+  // Make `TextEncoder` return this context's own `Uint8Array` instead of the host's, because the
+  // libraries check for that type.
   runInContext(
     'TextEncoder = ((Host) => class { encode(text) { return Uint8Array.from(new Host().encode(text)) } })(TextEncoder)',
     context,

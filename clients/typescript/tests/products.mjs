@@ -1,5 +1,5 @@
-// The steps under "Try it" on the pages of the marketplace, the support inbox and the assistant.
-// examples.test.mjs provides the node and the browser.
+// Tests the steps under "Try it" on the pages of the marketplace, the support inbox and the
+// assistant. examples.test.mjs provides the node and the browser.
 
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
@@ -127,7 +127,8 @@ export function testProducts({ launch, open, screenshot }) {
     await page.getByText('What would you like to know?').waitFor()
     assert.equal(await hasLoadedHighlighter(), false)
 
-    // Its fourth table lies beyond the 1,500 characters at which a stored message is folded.
+    // A stored message is collapsed after 1,500 characters. The fourth table of this answer comes
+    // after that point.
     await say(page, 'Something long, please')
     await partial.getByRole('heading', { name: 'Sorting a list' }).first().waitFor()
     const bubble = await partial.elementHandle()

@@ -1,5 +1,5 @@
-// Test fixtures: child processes, and the node of `synod dev`, as docs/guides/add-chat.md starts
-// it. `SYNOD_BINARY` is the program that runs it.
+// Test fixtures that run child processes, and that run `synod dev` as docs/guides/add-chat.md
+// describes. `SYNOD_BINARY` names the `synod` executable to use.
 
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -77,8 +77,10 @@ export async function until(what, condition) {
 }
 
 /**
- * Runs `synod dev` in `directory`, on five ports from `port` on. As in the guide, `extraConfig` is added to
- * the file that the first run has written. Its paths are relative to `synod-dev/`.
+ * Runs `synod dev` in `directory`, on five consecutive ports that start at `port`.
+ *
+ * As in the guide, `extraConfig` is appended to the config file that the first run has written.
+ * Paths in `extraConfig` are relative to `synod-dev/`.
  */
 export async function startNode(directory, port, extraConfig = '') {
   const env = { XDG_CONFIG_HOME: directory }

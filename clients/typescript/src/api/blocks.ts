@@ -5,7 +5,10 @@ import { LiveQuery } from '../observable.js'
 import type { BlockList } from '../types.js'
 import type { ClientContext } from './context.js'
 
-/** The blocked users as this device knows them, which can be observed. The other calls reject while offline. */
+/**
+ * The users whom this user has blocked. The list that this device has stored can be observed, also
+ * offline. The other calls reject while offline.
+ */
 export class Blocks extends LiveQuery<BlockList> {
   /** @internal */
   constructor(private readonly context: ClientContext) {
@@ -27,7 +30,8 @@ export class Blocks extends LiveQuery<BlockList> {
   async fetch(): Promise<string[]> {
     const before = await this.context.store.list('blocked')
     const users = await this.context.rest.blockedUsers()
-    // The response may predate a block or unblock that was stored meanwhile.
+    // Store the response only if the stored list has not changed during the request. Otherwise the
+    // response may predate a block or unblock that was stored meanwhile.
     await this.#updateBlocked((now) => (now.join(' ') === before.join(' ') ? users : now))
     return users
   }

@@ -1,5 +1,5 @@
-// What the groups of the client's methods share. Each module of this directory is one such group, and one
-// field of `Client`: `client.inbox`, `client.messages`, `client.groups` and so on.
+// The context that the client's groups of methods share. Each module of this directory is one such
+// group, and one field of `Client`: `client.inbox`, `client.messages`, `client.groups` and so on.
 
 import type { ConversationId, Peer } from '../ids.js'
 import type { EntryFetcher } from '../list/entry-fetcher.js'
@@ -9,7 +9,7 @@ import type { Store } from '../store.js'
 import type { Tabs } from '../tabs.js'
 import type { ViewSource } from '../timeline.js'
 
-/** Names a stored message. A `Message` is one. */
+/** Identifies a stored message. A `Message` can be used as a `MessageRef`. */
 export interface MessageRef {
   conversation: ConversationId
   seq: number

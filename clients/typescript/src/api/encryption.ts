@@ -31,27 +31,34 @@ export class Encryption {
   ) {}
 
   /**
-   * Turns end-to-end encryption on for good. In a group this needs an owner or admin. Messages that are
-   * queued after this call wait for the keys. It resolves once the conversation is encrypted; if that
-   * takes long, it resolves earlier, and the conversation's `encryptionRequested` stays set.
+   * Turns end-to-end encryption on permanently. In a group, only an owner or admin may do this.
+   * Messages that are queued after this call wait for the keys.
    *
-   * If the cluster refuses, it rejects with `encryption_refused` and the reason. The request is then over:
-   * the messages that waited for it fail with the same problem, and later ones are not encrypted. A new
-   * request ends in the same way if it rejects with another problem, such as `no_reader` (no other member
-   * has a device that could decrypt), `unsupported_in_channel`, `crypto_unavailable` or `crypto_blocked`.
+   * The call resolves once the conversation is encrypted. If that takes long, it resolves earlier,
+   * and the conversation's `encryptionRequested` stays set.
+   *
+   * If the cluster refuses, the call rejects with `encryption_refused` and the reason. That ends
+   * the request for encryption: the messages that waited for it fail with the same problem, and
+   * later ones are not encrypted.
+   *
+   * If no request was pending before this call, any other rejection ends the request in the same
+   * way. Examples are `no_reader` (no other member has a device that could decrypt),
+   * `unsupported_in_channel`, `crypto_unavailable` and `crypto_blocked`.
    */
   async enable(peer: Peer): Promise<void> {
     const conversation = this.context.conversationId(peer)
     requireEncryptionSupport()
     const me = this.context.requireUser()
-    // This comes before any request, which a node could delay until the next message has left as plaintext.
+    // Store the request for encryption before making any network call. Otherwise a node could delay
+    // its response until the next message has been sent as plaintext.
     const isNew = await this.context.store.requestEncryption(conversation, checkPeer(peer))
     try {
       await this.context.rest.checkCanEncrypt(conversation, peer, me)
       await this.callKeys('start')
     } catch (error) {
       if (!isNew || !(error instanceof SynodError)) throw error
-      // Another member, or this device's engine, may have succeeded meanwhile.
+      // Ignore the error if the conversation has become encrypted meanwhile, through another member
+      // or this device's engine.
       if ((await this.context.store.conversation(conversation))?.encrypted) return
       await this.#cancelEncryption(conversation, encryptionRefused(error.problem))
       throw error
@@ -66,18 +73,23 @@ export class Encryption {
   }
 
   /**
-   * Withdraws a request for encryption that is still waiting or was refused, so that messages are sent
-   * without it again. Those that waited fail with `encryption_cancelled`, since they were written to be
-   * encrypted. Call it only when the user asks. Rejects with `conflict` if the conversation is encrypted.
+   * Withdraws a request for encryption that is still waiting or was refused, so that later messages
+   * are sent unencrypted.
+   *
+   * The messages that waited for the request fail with `encryption_cancelled`, since they were
+   * written to be encrypted. Call it only when the user asks. Rejects with `conflict` if the
+   * conversation is encrypted.
    */
   async cancel(peer: Peer): Promise<void> {
     await this.#cancelEncryption(this.context.conversationId(peer), ENCRYPTION_CANCELLED)
   }
 
   /**
-   * Fetches the identity of the peer, or in a group of `member`, and returns their 60-digit safety number
-   * with this user. If it is equal on both sides, each has the other's real identity key. Undefined if
-   * this device is not approved, or they have no approved device.
+   * Fetches the identity of the peer (in a group, of `member`), and returns their 60-digit safety
+   * number with this user.
+   *
+   * If both users see the same number, each has the other's real identity key. Returns undefined if
+   * this device is not approved, or if the other user has no approved device.
    */
   async safetyNumber(peer: Peer, member?: string): Promise<string | undefined> {
     const user = checkPeer(peer).kind === 'direct' ? peer.name : member
@@ -87,9 +99,11 @@ export class Encryption {
   }
 
   /**
-   * Remembers that the user compared `safetyNumber` with the peer, or in a group with `member`. From then on,
-   * sending pauses in every conversation with them while either user has a device there that they have not
-   * approved. Rejects with `safety_number_changed` if the number is not the current one, with `device_not_approved`, or with `no_identity`.
+   * Remembers that the user compared `safetyNumber` with the peer, or in a group with `member`.
+   *
+   * From then on, sending pauses in any conversation with that contact while the contact or this
+   * user has an unapproved device in it. Rejects with `safety_number_changed` if the number is not
+   * the current one. It can also reject with `device_not_approved` or `no_identity`.
    */
   async verify(peer: Peer, safetyNumber: string, member?: string): Promise<void> {
     const user = checkPeer(peer).kind === 'direct' ? peer.name : member
@@ -100,7 +114,10 @@ export class Encryption {
     await this.verifier.verify(user, safetyNumber)
   }
 
-  /** Removes a user's verification, which resumes the conversations that it paused. */
+  /**
+   * Removes a user's verification. Sending resumes in the conversations that were paused because of
+   * that verification.
+   */
   async unverify(userId: string): Promise<void> {
     const me = this.context.requireUser()
     checkName('userId', userId)
@@ -110,8 +127,10 @@ export class Encryption {
   }
 
   /**
-   * Ends the warnings about the users in a conversation's `unapprovedDevices`, in all conversations. A
-   * device that still pauses one is recorded again. Call it only when the user asks.
+   * Ends the warnings about the users in a conversation's `unapprovedDevices`, in all
+   * conversations. Call it only when the user asks.
+   *
+   * If a device still pauses a conversation, its warning is recorded again.
    */
   async dismissWarnings(peer: Peer): Promise<void> {
     const row = await this.context.store.conversation(this.context.conversationId(peer))
@@ -136,7 +155,10 @@ export class Encryption {
     )
   }
 
-  /** Returns the conversation once its request for encryption has an outcome; undefined if that takes long. */
+  /**
+   * Waits until the conversation's request for encryption has an outcome, and returns the
+   * conversation. Returns undefined if the wait times out.
+   */
   #encryptionOutcome(id: ConversationId): Promise<Conversation | undefined> {
     return new Promise((resolve) => {
       const finish = (row?: Conversation) => {

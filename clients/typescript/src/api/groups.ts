@@ -49,7 +49,10 @@ export class Groups {
     await this.context.rest.call('PATCH', groupPath(groupId), { name })
   }
 
-  /** Returns the image of a conversation's `avatar`; undefined without one. Each version is downloaded once, and stored. */
+  /**
+   * Returns the image of a conversation's `avatar`, or undefined if it has none. Each version is
+   * downloaded once, and stored.
+   */
   async avatar({ peer, avatar }: Pick<Conversation, 'peer' | 'avatar'>): Promise<Blob | undefined> {
     if (!avatar) return undefined
     const path = `${groupPath(peer.name)}/avatar`
@@ -61,12 +64,16 @@ export class Groups {
     return image
   }
 
-  /** Sets a group's picture to a PNG, JPEG or WebP image of at most `AVATAR_BYTES_MAX`; `null` removes it. Needs `update`. */
+  /**
+   * Sets a group's picture to a PNG, JPEG or WebP image of at most `AVATAR_BYTES_MAX`; `null`
+   * removes it. Needs the capability `update`.
+   */
   async setAvatar(groupId: string, image: Blob | null): Promise<void> {
     const path = `${groupPath(groupId)}/avatar`
     checkAvatar(image)
     await (image ? this.context.rest.putBlob(path, image) : this.context.rest.call('DELETE', path))
-    // The change stands if this fails, and its frame brings the entry too.
+    // Ignore a failure. The avatar has been changed regardless, and the frame that announces the
+    // change also updates the entry.
     await this.context.entries.refetch(this.context.conversationId(group(groupId))).catch(() => {})
   }
 
@@ -163,7 +170,11 @@ export class Groups {
     this.context.tabs.outboxChanged()
   }
 
-  /** No frame reports that a channel's members changed. If this fetch fails, the next one corrects the count. */
+  /**
+   * Fetches a channel's list entry again to update its member count, because no frame reports
+   * changes to a channel's members. If this fetch fails, the next fetch of the entry corrects the
+   * count.
+   */
   async #refreshMemberCount(groupId: string): Promise<void> {
     const id = this.context.conversationId(group(groupId))
     if ((await this.context.store.conversation(id))?.kind === 'channel')

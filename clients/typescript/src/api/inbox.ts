@@ -20,9 +20,11 @@ import type {
 import type { ClientContext, MessageRef } from './context.js'
 
 /**
- * The user's conversations. Marking as unread, pinning, archiving, setting the notification level and deleting
- * show at once and are queued while offline. Those calls resolve when the cluster has stored the change,
- * which then reaches the user's other devices.
+ * The user's conversations.
+ *
+ * Marking as unread, pinning, archiving, setting the notification level and deleting take effect
+ * locally at once, and are queued while offline. Those calls resolve when the cluster has stored
+ * the change, which then reaches the user's other devices.
  */
 export class Inbox {
   /** @internal */
@@ -52,10 +54,13 @@ export class Inbox {
   }
 
   /**
-   * Asks the cluster for the conversations in whose name each word of `query` starts a word, whatever its
-   * case and accents: "ro bi" finds "Road bike". The name is that of the group, or of the other user. One
-   * request searches about 8,000 conversations; if `next` is set, pass it as `after` to go on.
-   * Rejects while offline, and with `not_allowed` until a cluster of 0.2 has finished its upgrade.
+   * Asks the cluster for the conversations whose name matches `query`. The name is that of the
+   * group, or of the other user.
+   *
+   * Each word of `query` must be the start of a word in the name, ignoring case and accents: "ro
+   * bi" finds "Road bike". One request searches about 8,000 conversations; if `next` is set, pass
+   * it as `after` to continue. Rejects while offline, and with `not_allowed` until a cluster of
+   * version 0.2 has finished its upgrade.
    */
   async find(
     query: string,
@@ -80,8 +85,10 @@ export class Inbox {
   }
 
   /**
-   * Marks every conversation as read, at most 100 in a second. It is not queued, and rejects while
-   * offline. If it rejects, some conversations may be marked, and it is safe to repeat the call.
+   * Marks every conversation as read, at a rate of at most 100 conversations per second.
+   *
+   * The call is not queued, and rejects while offline. If it rejects, some conversations may
+   * already be marked, and it is safe to repeat the call.
    */
   async markAllRead(): Promise<void> {
     const me = this.context.requireUser()
@@ -109,7 +116,8 @@ export class Inbox {
         for (const { id, last } of entries) this.markRead({ conversation: id, seq: last })
       },
     })
-    // A node does not report a device's own confirmations to it.
+    // Refresh this device's state now. A node does not report a device's own confirmations back to
+    // it, so no frame will announce the change.
     this.context.tabs.retryNow()
   }
 
@@ -138,8 +146,11 @@ export class Inbox {
   }
 
   /**
-   * Sets which messages notify the user and count in `client.unread`; `none` mutes the conversation. A node
-   * cannot see the mentions of an encrypted message, so there `mentions` notifies only while a client runs.
+   * Sets which messages notify the user and count in `client.unread`; `none` mutes the
+   * conversation.
+   *
+   * A node cannot see the mentions in an encrypted message. So in an encrypted conversation, the
+   * level `mentions` notifies only while a client is running.
    */
   async setNotifications(peer: Peer, level: NotificationLevel): Promise<void> {
     if (!['all', 'mentions', 'none'].includes(level))
@@ -148,9 +159,11 @@ export class Inbox {
   }
 
   /**
-   * Deletes a conversation for this user alone, for good: its messages go from all of their devices and from
-   * their key backup, and lists leave it out until the next message. They stay a member, and the others
-   * notice nothing. Messages that this device did not know of at the time of the call are kept.
+   * Permanently deletes a conversation for this user only.
+   *
+   * Its messages are removed from all of the user's devices and from their key backup, and lists
+   * omit it until the next message. The user stays a member, and the other members notice nothing.
+   * Messages that this device did not know of at the time of the call are kept.
    */
   async deleteHistory(peer: Peer): Promise<void> {
     const id = this.context.conversationId(peer)
@@ -159,8 +172,8 @@ export class Inbox {
   }
 
   /**
-   * Sets the `retention` in seconds; 0 keeps messages. In a group this needs an owner, and also erases
-   * existing messages. In a direct conversation it applies to later ones.
+   * Sets the `retention` in seconds; 0 keeps messages. In a group, only an owner may do this, and
+   * it also erases existing messages. In a direct conversation, it applies to later messages.
    */
   async setRetention(peer: Peer, seconds: number): Promise<void> {
     const id = this.context.conversationId(peer)
@@ -185,7 +198,10 @@ export class Inbox {
     }
   }
 
-  /** Stores those parts of a draft that are given, on this device; `replyTo: 0` and `files: []` clear theirs. Sending a message outside a thread clears it. */
+  /**
+   * Stores the given parts of a draft on this device. Pass `replyTo: 0` or `files: []` to clear
+   * those parts. Sending a message outside a thread clears the whole draft.
+   */
   async saveDraft(peer: Peer, { text, replyTo, files }: Partial<Draft>): Promise<void> {
     if (!this.context.source.userId) return
     const isEmpty = text === undefined && replyTo === undefined && !files

@@ -46,7 +46,10 @@ export class Messages {
     return this.#change(message, 'edit', text)
   }
 
-  /** Deletes a message for all members: an own one, or as a group's owner or admin any. */
+  /**
+   * Deletes a message for all members. Users can delete their own messages, and a group's owners
+   * and admins can delete any.
+   */
   delete(message: MessageRef): Promise<void> {
     return this.#change(message, 'delete', '')
   }
@@ -57,8 +60,10 @@ export class Messages {
   }
 
   /**
-   * Pins a message for all members. Needs the capability `pin`. Rejects with `too_many_pins` if the conversation
-   * has `PINS_MAX`. In an encrypted conversation, the cluster learns which message is pinned, but not its content.
+   * Pins a message for all members. Needs the capability `pin`.
+   *
+   * Rejects with `too_many_pins` if the conversation already has `PINS_MAX` pinned messages. In an
+   * encrypted conversation, the cluster learns which message is pinned, but not its content.
    */
   pin(message: MessageRef): Promise<void> {
     return this.#change(message, 'pin', '')
@@ -84,7 +89,8 @@ export class Messages {
     const { store, rest, entries } = this.context
     const id = this.context.conversationId(to)
     if (!revealUrl) {
-      // Without its entry, nothing says whether the conversation is encrypted.
+      // Fetch the conversation's list entry if it is missing, because that is what says whether the
+      // conversation is encrypted.
       if (!(await store.conversation(id))?.listed) await entries.fetch(id)
       const row = await store.conversation(id)
       if (row && (wasEncrypted(row) || row.encryptionRequested))
@@ -125,8 +131,11 @@ export class Messages {
   }
 
   /**
-   * Queues a copy of a message's text and files for `to`, labelled for `isForwarded`, and resolves like
-   * `client.enqueue`. If either conversation is encrypted, it first downloads the files, and rejects if that fails.
+   * Queues a copy of a message's text and files for `to`, and resolves like `client.enqueue`. The
+   * copy is labelled as forwarded; see `isForwarded`.
+   *
+   * If either conversation is encrypted, the call first downloads the files, and rejects if that
+   * fails.
    */
   async forward(
     message: Message,
@@ -151,7 +160,7 @@ export class Messages {
     return messageId
   }
 
-  /** Queues a failed message again, behind the others. */
+  /** Queues a failed message again, behind the messages that are already queued. */
   async retry(messageId: string): Promise<void> {
     await this.context.store.retry(messageId)
     this.context.tabs.outboxChanged()
@@ -168,7 +177,8 @@ export class Messages {
       updates: [{ type: 'settled', event: { id: messageId, problem: DISCARDED } }],
     })
     this.context.tabs.outboxChanged()
-    // A partial upload would count against the user's quota for a day.
+    // Cancel the uploads. An unfinished upload would otherwise count against the user's quota for a
+    // day.
     for (const { upload } of message.files)
       if (upload) void this.context.rest.cancelUpload(upload.at).catch(() => {})
     return true
@@ -190,7 +200,10 @@ export class Messages {
     return { deliveredTo, readBy }
   }
 
-  /** Asks the cluster for a page of the thread of `root`, and stores nothing. The messages of an encrypted conversation are only in `client.thread`. */
+  /**
+   * Asks the cluster for a page of the thread that `root` starts, without storing it. In an
+   * encrypted conversation, use `client.thread` instead, since only that has the messages.
+   */
   async listThread(
     { conversation, seq }: MessageRef,
     page: ThreadPageOptions = {},
@@ -205,12 +218,18 @@ export class Messages {
     )
   }
 
-  /** Finds the messages that contain all the words, 50 at a time. This device searches the encrypted ones, and offline all that it has. */
+  /**
+   * Finds the messages that contain all the words, 50 at a time. Encrypted messages are searched on
+   * this device. While offline, it searches all the messages that it has stored.
+   */
   async search(query: string, options: SearchOptions = {}): Promise<SearchResult> {
     return search(this.context.store, this.context.rest, this.context.requireUser(), query, options)
   }
 
-  /** Reports a message to the application's moderators. Of an encrypted one they can read only the `text` that is passed here. */
+  /**
+   * Reports a message to the application's moderators. If the message is encrypted, they can read
+   * only the `text` that is passed here.
+   */
   async report(
     { conversation, seq }: MessageRef,
     reason: string,
@@ -229,7 +248,7 @@ export class Messages {
     text: string,
   ): Promise<void> {
     this.context.requireUser()
-    // What is queued must be possible to encode, or it would block the outbox.
+    // Validate before queueing, because an operation that cannot be encoded would block the outbox.
     if (!/^[0-9a-f]{32}$/.test(conversation) || !Number.isSafeInteger(seq) || seq < 1)
       throw invalid('message', 'must be a stored message')
     if (typeof text !== 'string') throw invalid('text', 'must be a string')

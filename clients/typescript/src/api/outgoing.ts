@@ -1,4 +1,4 @@
-// Checks that sending, streaming and forwarding share.
+// Validation that is shared by sending, streaming and forwarding.
 
 import { CUSTOM_DEPTH_MAX } from '../bounds.js'
 import { invalid, localProblem, SynodError } from '../errors.js'
@@ -11,8 +11,11 @@ export const ENCRYPTION_CANCELLED = localProblem(
 )
 
 /**
- * Streaming and forwarding take a while before they queue their message. If a request for encryption has
- * ended between `before` and `now`, the content may have been meant for it, and must not go out as plaintext.
+ * Throws if a request for encryption has ended without success between the states `before` and
+ * `now`.
+ *
+ * Streaming and forwarding take a while before they queue their message. If the request ended in
+ * that time, the content may have been meant to be encrypted, and must not be sent as plaintext.
  */
 export function refuseIfRequestEnded(before: Conversation | undefined, now: Conversation): void {
   const hasEnded = now.endedEncryptionRequests !== before?.endedEncryptionRequests
@@ -20,7 +23,10 @@ export function refuseIfRequestEnded(before: Conversation | undefined, now: Conv
     throw new SynodError(ENCRYPTION_CANCELLED)
 }
 
-/** Returns the data as its recipients will read it. */
+/**
+ * Returns a copy of `custom` that has been converted to JSON and back, which is the form in which
+ * its recipients will read it.
+ */
 export function copyCustom(custom: CustomData | undefined): CustomData | undefined {
   if (custom === undefined) return undefined
   try {
@@ -28,7 +34,7 @@ export function copyCustom(custom: CustomData | undefined): CustomData | undefin
     if (copy) return copy
   } catch (error) {
     if (error instanceof SynodError) throw error
-    // It has a cycle or a BigInt.
+    // The data cannot be converted to JSON, because it has a cycle or a BigInt.
   }
   throw invalid('custom', `must be a JSON object of at most ${CUSTOM_DEPTH_MAX} levels`)
 }

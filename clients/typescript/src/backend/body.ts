@@ -3,7 +3,10 @@
 import { invalid } from '../errors.js'
 import { isWellFormed, toJson, typeName } from '../json.js'
 
-/** A body that is sent as it is; a string in UTF-8. A stream is first read into memory, so that a retry can send it again. */
+/**
+ * A body that is sent unchanged. A string is encoded as UTF-8. A stream is first read into memory,
+ * so that a retry can send it again.
+ */
 export type RawBody =
   | string
   | ArrayBuffer
@@ -21,7 +24,7 @@ export function asBytes(value: unknown): Uint8Array | undefined {
   return typeName(value).endsWith('ArrayBuffer') ? new Uint8Array(value as ArrayBuffer) : undefined
 }
 
-/** A blob is a copy, so the caller may reuse its buffer. */
+/** Copies `bytes` into a blob, so that the caller may reuse its buffer. */
 const blobOf = (bytes: Uint8Array) => new Blob([bytes.slice()])
 
 /** Returns the content of a `RawBody`; undefined for any other value. */
@@ -46,7 +49,7 @@ export async function toBlob(body: unknown): Promise<Blob | undefined> {
   return new Blob(parts)
 }
 
-/** Returns a request's body and its media type; undefined for none. */
+/** Returns a request's encoded body and its media type, or undefined if the request has no body. */
 export async function encodeBody(
   body: unknown,
 ): Promise<{ content: Blob | string; type: string } | undefined> {

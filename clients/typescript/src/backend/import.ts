@@ -5,20 +5,34 @@ import type { components, paths } from '../generated/openapi.js'
 import { isWellFormed, toJson } from '../json.js'
 import { asBytes } from './body.js'
 
-/** A user, a group, a change of its members, or a message. */
+/**
+ * One line of an import. It describes a user, a group, a change of a group's members, or a message.
+ */
 export type ImportLine = components['schemas']['ImportLine']
-/** Each item is a line, as an object or as JSON text, or else the next bytes of a file of lines. */
+/**
+ * The input of an import. Each item is either one line, as an object or as JSON text, or the next
+ * chunk of bytes of a JSON Lines file.
+ */
 export type ImportSource =
   Iterable<ImportLine | string | Uint8Array> | AsyncIterable<ImportLine | string | Uint8Array>
 
 type PartResult = paths['/v1/admin/import']['post']['responses'][200]['content']['application/json']
-/** What became of the lines. `added` and `removed` count memberships. Lines are numbered from 1 in the whole input. */
+/**
+ * The outcome of an import. `added` and `removed` count memberships. Line numbers refer to the
+ * whole input, and start at 1.
+ */
 export type ImportResult = Required<PartResult>
 
-/** A part ends at either limit. It is stored in well under a request's timeout. */
+/**
+ * A part ends when it reaches the limit on lines or on bytes. The cluster stores a part of this
+ * size well within a request's timeout.
+ */
 const PART_LINES_MAX = 1_000
 const PART_BYTES_MAX = 256 << 10
-/** The cluster's limit. A longer line is cut here, and the cluster refuses it. */
+/**
+ * The cluster's limit on the size of a line. A longer line is truncated at this limit, and the
+ * cluster then refuses it.
+ */
 const LINE_BYTES_MAX = 448 << 10
 const NEWLINE = 0x0a
 const CHANGED_LINES_MAX = 1_000
@@ -37,7 +51,10 @@ export function emptyResult(): ImportResult {
   return { ...NO_COUNTS, changedLines: [] }
 }
 
-/** Adds the result of the part that follows `linesBefore` lines to `total`. */
+/**
+ * Adds the result of one part to `total`. `linesBefore` is the number of input lines before that
+ * part.
+ */
 export function addPart(total: ImportResult, part: PartResult, linesBefore: number): void {
   for (const key of Object.keys(NO_COUNTS) as (keyof typeof NO_COUNTS)[])
     total[key] += part[key] ?? 0
@@ -46,7 +63,7 @@ export function addPart(total: ImportResult, part: PartResult, linesBefore: numb
     total.changedLines.push({ ...changed, line: linesBefore + changed.line })
 }
 
-/** Returns an error that names the line of the whole input. */
+/** Returns a copy of the error that reports `line`, which is a line number in the whole input. */
 export function atLine({ problem }: SynodError, line: number): SynodError {
   return new SynodError({
     ...problem,
@@ -64,7 +81,10 @@ function encodeLine(item: unknown): Uint8Array {
   return new TextEncoder().encode(`${text}\n`)
 }
 
-/** Yields consecutive parts of whole lines. An item that is no line ends them with an error, after the lines before it. */
+/**
+ * Yields consecutive parts of whole lines. If an item is not a valid line, it yields the lines
+ * before that item and then throws.
+ */
 export async function* importParts(
   source: ImportSource,
 ): AsyncGenerator<{ body: Blob; lines: number }, void> {

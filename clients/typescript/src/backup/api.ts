@@ -6,7 +6,7 @@ import type { BackupEntry } from '../keys/module-types.js'
 import type { RestClient } from '../rest.js'
 
 const PATH = '/v1/users/me/key-backup'
-/** The cluster's limit for one request or page. */
+/** The cluster's limit on the number of entries in one request or page. */
 export const BATCH_ENTRIES_MAX = 500
 
 export interface BackupSummary {
@@ -57,14 +57,18 @@ export class BackupApi {
       ...(limit && { limit: String(limit) }),
     })
     const page = await this.rest.call<JsonPage | null>('GET', `${PATH}/entries?${query}`)
-    // Each entry costs a decryption and a write.
+    // Reject a page with too many entries, because each entry costs this device a decryption and a
+    // write.
     if (!Array.isArray(page?.entries) || page.entries.length > BATCH_ENTRIES_MAX)
       throw invalidResponse()
     return { ...page, entries: page.entries.map(decodeEntry) }
   }
 }
 
-/** An entry that a node has mangled becomes an empty one, which counts as damaged. */
+/**
+ * Decodes an entry's base64 data. If a node has sent malformed data, the entry becomes empty and so
+ * counts as damaged.
+ */
 function decodeEntry(entry: { id: string; data: string } | null): BackupEntry {
   const id = String(entry?.id)
   try {

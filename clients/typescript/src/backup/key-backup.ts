@@ -1,5 +1,7 @@
-// `client.keyBackup`: the calls and the status of the key backup. They work in any tab, which stores
-// the keys; the leader tab then uploads and restores (sync.ts).
+// `client.keyBackup`: the calls and the status of the key backup.
+//
+// The calls work in any tab. That tab stores the backup's keys, and the leader tab then does the
+// uploading and restoring (sync.ts).
 
 import { localProblem, SynodError } from '../errors.js'
 import type { CallKeys } from '../keys/calls.js'
@@ -9,7 +11,10 @@ import { BackupApi, type BackupRest } from './api.js'
 import type { BackupState } from './queue.js'
 import type { BackupStore } from './store.js'
 
-/** How old the cluster's answer may be while the status is observed, and how soon a failed request is repeated. */
+/**
+ * How often the status is fetched from the cluster again while it is observed. The next constant
+ * says how soon a failed request is repeated.
+ */
 const REFRESH_INTERVAL_MS = 60_000
 const REFRESH_RETRY_MS = 10_000
 /** How long `wouldLoseHistory` waits for the upload. */
@@ -80,7 +85,8 @@ export function keyBackup({
     if (!user) return { ...toStatus(undefined), loading: false }
     const { wasAnswered } = due
     const state = await store.progress()
-    // Signing out erases the answer, and the same user may sign in again at once.
+    // Also refresh if the stored state has disappeared. Signing out erases it, and the same user
+    // may sign in again at once.
     if (user !== due.user || Date.now() >= due.at || (wasAnswered && !state)) {
       due = { user, at: Date.now() + REFRESH_RETRY_MS, wasAnswered: false }
       refresh().catch((error: unknown) => {
@@ -90,7 +96,10 @@ export function keyBackup({
     return toStatus(state)
   })
 
-  /** Resolves with the first status that is `wanted`; with undefined after `timeoutMs`, or once the client is closed. */
+  /**
+   * Resolves with the first status for which `wanted` returns true. Resolves with undefined after
+   * `timeoutMs`, or once the client is closed.
+   */
   function waitFor(
     wanted: (status: KeyBackupStatus) => boolean,
     timeoutMs?: number,
@@ -129,7 +138,8 @@ export function keyBackup({
     const user = requireUser()
     const recoveryKey = await call('newRecoveryKey')
     const keys = await call('deriveBackupKeys', recoveryKey)
-    // The keys are stored last: a device must not rely on a backup whose recovery key nobody received.
+    // Create the backup before storing its keys. If the request fails, the user never gets the
+    // recovery key, and this device must not rely on such a backup.
     await api.create(keys.keyId, replaces).catch((error: unknown) => {
       due.at = 0 // Another device has created a backup, or the request took effect after all.
       onChanged()
@@ -177,7 +187,7 @@ export function keyBackup({
       if (state?.status !== 'active') return true
       await store.setProblem(state.keys.keyId, undefined)
       syncNow()
-      // Offline, the last known state counts.
+      // While offline, use the last known state.
       await refresh().catch((error: unknown) => {
         if (!(error instanceof SynodError)) throw error
       })

@@ -1,26 +1,35 @@
-// The stored state of the key backup, and the queue of entries to upload or delete. An entry is
-// queued in the transaction that changes its source, so a closed page loses no change.
+// The stored state of the key backup, and the queue of entries to upload or delete.
+//
+// An entry is queued in the same transaction that changes the data it backs up, so no change is
+// lost when a page closes.
 
 import { sha256 } from '@noble/hashes/sha2.js'
 import type { Problem } from '../errors.js'
 import { generateId, toHex } from '../ids.js'
 import type { Position, Tables } from '../tables.js'
 
-/** The cluster's limit. */
+/** The cluster's limit on the length of an entry's id. */
 const ENTRY_ID_BYTES_MAX = 160
 export const IDENTITY_PREFIX = 'i/'
-/** Of the verifications of version 0.1, which are only read. */
+/**
+ * The prefix of the entries in which version 0.1 backed up verifications. They are only read, never
+ * written.
+ */
 export const LEGACY_CONTACT_PREFIX = 'v/'
 
-/** What a device stores of a recovery key. `key` is the AES-256-GCM key. */
+/** The keys that a device derives from a recovery key and stores. `key` is the AES-256-GCM key. */
 export interface BackupKeys {
   keyId: string
   key: Uint8Array
 }
 
 /**
- * A restore downloads the entries after the id `after`. It then fetches the messages that they
- * belong to, for the plaintexts below the key `before`. Each phase adds the number of entries to `done`.
+ * The progress of a restore, which has two phases.
+ *
+ * The phase `entries` downloads the entries, and continues after the entry id `after`. The phase
+ * `history` fetches the messages that the entries belong to. It goes through the stored plaintexts
+ * backwards, and continues below the store key `before`. Each phase adds the number of entries to
+ * `done`.
  */
 export type Restore = { done: number; total: number } & (
   { phase: 'entries'; after: string } | { phase: 'history'; before: string }
@@ -34,10 +43,16 @@ export interface ActiveBackup {
   pending: number
   restored: number
   damaged: number
-  /** Increases with each message that could not be decrypted, which prompts a lookup. */
+  /**
+   * Increases with each message that could not be decrypted. An increase prompts a search of the
+   * backup for the missing plaintexts.
+   */
   undecrypted: number
   restore?: Restore | undefined
-  /** The plaintexts below this key predate the backup on this device, and are not queued yet. */
+  /**
+   * A store key. The plaintexts below it were stored before this device started using the backup,
+   * and are not queued for upload yet.
+   */
   backlogBefore?: string | undefined
   /** Why the last attempt failed. */
   problem?: Problem | undefined
@@ -46,7 +61,10 @@ export interface ActiveBackup {
 export type BackupState =
   ActiveBackup | { status: 'none' | 'locked'; stopped?: 'replaced' | 'deleted' | undefined }
 
-/** `version` tells whether the entry was queued again during its upload. */
+/**
+ * A queued upload or deletion. If `version` has changed when an upload finishes, the entry was
+ * queued again in the meantime.
+ */
 export interface QueuedEntry {
   action: 'put' | 'delete'
   id: string
@@ -57,7 +75,10 @@ export function messageEntryId({ conversation, seq }: Position): string {
   return `m/${conversation}/${seq.toString(16).padStart(16, '0')}`
 }
 
-/** A user id that does not fit is replaced by its hash. User ids are ASCII. */
+/**
+ * Returns the id of the entry for a user's identity. A user id that would make it too long is
+ * replaced by its hash. User ids are ASCII, so their length equals their size in bytes.
+ */
 export function identityEntryId(user: string): string {
   const id = IDENTITY_PREFIX + user
   return id.length <= ENTRY_ID_BYTES_MAX
@@ -99,7 +120,10 @@ export async function unqueuePut(tx: Tables, id: string): Promise<void> {
   await updateActiveBackup(tx, (state) => ({ ...state, pending: state.pending - 1 }))
 }
 
-/** Queues a deletion in place of any upload, if this device has the backup's keys. */
+/**
+ * Queues the deletion of an entry, which replaces any queued upload of it. Does nothing unless this
+ * device has the backup's keys.
+ */
 export async function queueDelete(tx: Tables, id: string): Promise<void> {
   if (!(await activeBackup(tx))) return
   await unqueuePut(tx, id)

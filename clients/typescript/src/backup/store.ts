@@ -34,13 +34,13 @@ import {
   type Restore,
 } from './queue.js'
 
-/** The cluster's limit for one request. */
+/** The cluster's limit on the bytes of data in one request. */
 const BATCH_BYTES_MAX = 256 * 1024
 /** Upper bound on what an entry adds to its body: the sender, the message id, the signer, the nonce and the tag. */
 const ENTRY_OVERHEAD_BYTES = 640
 const DAMAGED_IDS_MAX = 1_000
 
-/** A queued upload. `content` is undefined if its source is gone. */
+/** A queued upload. `content` is undefined if the data to back up is no longer in the store. */
 export interface Upload extends QueuedEntry {
   content: Plaintext | undefined
 }
@@ -57,7 +57,7 @@ const queued = (action: QueuedEntry['action']) => ({ from: `${action} `, to: `${
 export class BackupStore {
   constructor(private readonly run: RunTransaction) {}
 
-  /** Undefined until the cluster has been asked. */
+  /** Returns the stored state of the backup, or undefined until the cluster has been asked. */
   state(): Promise<BackupState | undefined> {
     return this.run('read', (tx) => tx.meta.get('backup'))
   }
@@ -81,7 +81,10 @@ export class BackupStore {
     return this.run('read', async (tx) => (await tx.plaintexts.getAll(ALL_KEYS, 1)).length > 0)
   }
 
-  /** Starts using a backup: its `entries` are restored, and then all that it lacks is uploaded. */
+  /**
+   * Starts using a backup that has `entries` entries. Those are restored first, and then everything
+   * that the backup lacks is uploaded.
+   */
   activate(user: string, keys: BackupKeys, entries: number): Promise<void> {
     return this.run('durable', async (tx) => {
       if ((await tx.meta.get('owner')) !== user) return
@@ -107,7 +110,10 @@ export class BackupStore {
     })
   }
 
-  /** Records which backup the cluster has. `local` is the one whose keys this device had when it asked. */
+  /**
+   * Records which backup the cluster has. `local` is the backup whose keys this device had when it
+   * asked the cluster.
+   */
   observe(user: string, local: string | undefined, remote: string | undefined): Promise<void> {
     return this.run('write', async (tx) => {
       const old = await tx.meta.get('backup')
@@ -140,7 +146,10 @@ export class BackupStore {
     return this.#step(keyId, (tx, state) => tx.meta.put('backup', { ...state, problem }))
   }
 
-  /** Queues the next chunk of what this device had before the backup. */
+  /**
+   * Queues the next chunk of the plaintexts that this device had before it started using the
+   * backup.
+   */
   queueBacklog(keyId: string): Promise<void> {
     return this.#step(keyId, async (tx, { backlogBefore = '' }) => {
       const rows = await tx.plaintexts.getAll({ from: '', to: backlogBefore }, CHUNK_ROWS)
@@ -188,7 +197,10 @@ export class BackupStore {
     })
   }
 
-  /** Stores downloaded entries, and with them the restore's next position. */
+  /**
+   * Stores downloaded entries and, in the same transaction, the position at which the restore
+   * continues.
+   */
   addDownloads(keyId: string, me: string, downloads: Download[], restore?: Restore): Promise<void> {
     return this.#step(keyId, async (tx) => {
       const filled = new Set<ConversationId>()
@@ -203,8 +215,11 @@ export class BackupStore {
   }
 
   /**
-   * Advances the restore over a chunk of plaintexts whose messages are stored. Returns the first
-   * whose message has to be fetched, and whether the message after that one is stored.
+   * Advances the restore's `history` phase by up to one chunk of plaintexts, skipping those whose
+   * messages are already stored.
+   *
+   * Returns the position of the first plaintext whose message has to be fetched, and whether the
+   * message after that one is stored.
    */
   nextUnfetched(keyId: string): Promise<(Position & { hasSuccessor: boolean }) | undefined> {
     return this.#step(keyId, async (tx, state) => {
@@ -232,7 +247,8 @@ export class BackupStore {
   /** Stores the history that was fetched for `wanted`. If it is empty, the restore skips the conversation. */
   addHistory(keyId: string, me: string, wanted: Position, messages: Message[]): Promise<void> {
     return this.#step(keyId, async (tx) => {
-      // Plaintext must pass the engine's check first, so it is left for a timeline to fetch.
+      // Skip unencrypted messages, because they must pass the engine's check before they are
+      // stored. A timeline fetches them later.
       const usable = messages.filter(
         ({ conversation, encryption, deleted }) =>
           conversation === wanted.conversation && (encryption || deleted),
@@ -248,7 +264,10 @@ export class BackupStore {
     })
   }
 
-  /** Returns the next range of undecrypted messages below the key `before`, which spans at most one page of entries. */
+  /**
+   * Returns the next range of seqs with undecrypted messages, below the store key `before`. The
+   * range is short enough for its backup entries to fit in one page.
+   */
   nextUndecrypted(
     before: string,
   ): Promise<{ conversation: ConversationId; first: number; last: number } | undefined> {
@@ -270,7 +289,10 @@ async function reset(tx: Tables, state: BackupState): Promise<void> {
   ])
 }
 
-/** Counts a damaged entry, and repairs it if this device has the message. */
+/**
+ * Counts a damaged entry. If this device has the message's plaintext, queues an upload that
+ * replaces the entry.
+ */
 async function countDamaged(tx: Tables, id: string): Promise<void> {
   const known = (await tx.meta.get('damagedEntries')) ?? []
   if (known.includes(id)) return
@@ -280,14 +302,18 @@ async function countDamaged(tx: Tables, id: string): Promise<void> {
   if (position && (await tx.plaintexts.get(keyOf(position)))) await queuePut(tx, id)
 }
 
-/** Returns whether the message is stored and was undecrypted. */
+/**
+ * Stores a plaintext from the backup. Returns true if its message is stored and had not been
+ * decrypted.
+ */
 async function addPlaintext(
   tx: Tables,
   plaintext: Plaintext,
   shownName?: string,
 ): Promise<boolean> {
   const { conversation } = plaintext
-  // The entry proves that the message was encrypted, whatever the history now claims.
+  // Record that encryption began at this message or earlier. The backup entry proves that the
+  // message was encrypted, whatever the cluster's history now claims.
   await lowerBoundary(tx, conversation, plaintext.seq)
   const key = keyOf(plaintext)
   const id = messageEntryId(plaintext)
@@ -297,7 +323,8 @@ async function addPlaintext(
     tx.conversations.get(conversation),
     tx.backupQueue.get(`delete ${id}`),
   ])
-  // A relation without a plaintext has lost its target.
+  // Delete the backup entry if its message was deleted or has expired. A stored relation (an edit
+  // or reaction) without a plaintext counts too, because that means that its target is gone.
   if (
     deletion ||
     message?.deleted ||

@@ -1,5 +1,7 @@
 // The leader tab's background work on the key backup: it restores, uploads, deletes, and looks up
-// messages that this device could not decrypt. It makes one request at a time, and none without the keys.
+// messages that this device could not decrypt.
+//
+// It makes one request at a time, and makes no requests unless this device has the backup's keys.
 
 import { localProblem, SynodError } from '../errors.js'
 import type { CallKeys } from '../keys/calls.js'
@@ -19,10 +21,13 @@ import type { BackupStore, Download } from './store.js'
 
 /** Delay after a change, so that a burst of messages takes one request. */
 const DEBOUNCE_MS = 1_000
-/** With the longest user ids, as many fit in one request. */
+/** This many identities fit in one request, even with the longest user ids. */
 const IDENTITIES_PER_REQUEST = BATCH_ENTRIES_MAX / 2
 const BACKOFF_INITIAL_MS = 2_000
-/** Interval of the check for a replaced backup and for changed contacts, and the longest backoff. */
+/**
+ * How often to check whether the backup was replaced or its contacts have changed. This is also the
+ * longest backoff.
+ */
 const CHECK_INTERVAL_MS = 5 * 60_000
 
 export interface BackupListener {
@@ -30,7 +35,7 @@ export interface BackupListener {
   onError(error: unknown): void
 }
 
-/** When a task is next due. Each `defer` doubles the delay. */
+/** Tracks when a task is next due. Each call to `defer` doubles the delay. */
 class Backoff {
   dueAt = 0
   #delay = BACKOFF_INITIAL_MS
@@ -83,7 +88,10 @@ export class BackupSync {
     return this.#run()
   }
 
-  /** A request in flight may still complete, and its result is dropped or stored like any other. */
+  /**
+   * Stops the background work. A request in flight may still complete, and its result is then
+   * handled as usual.
+   */
   stop(): void {
     this.#isStopped = true
     clearTimeout(this.#timer)
@@ -155,7 +163,9 @@ export class BackupSync {
   }
 
   #resetBackoffs({ keys: { keyId }, undecrypted, restored }: ActiveBackup): void {
-    // A restored message suggests that another device is uploading, so more may follow.
+    // Restart the backoff of lookups for a new backup, or when a message could not be decrypted or
+    // was restored. A restored message suggests that another device is uploading, so more entries
+    // may follow.
     if (keyId !== this.#keyId || undecrypted + restored !== this.#lookupCause)
       this.#lookup = new Backoff()
     this.#lookupCause = undecrypted + restored
@@ -181,7 +191,10 @@ export class BackupSync {
     return true
   }
 
-  /** Asks which backup the cluster has, and stops using this one if it is another. */
+  /**
+   * Asks the cluster whether `keyId` is still its backup. If not, this device stops using that
+   * backup.
+   */
   async #isStillCurrent(keyId: string): Promise<boolean> {
     const remote = (await this.#api.summary())?.keyId
     if (remote === keyId) return true
@@ -190,7 +203,10 @@ export class BackupSync {
     return false
   }
 
-  /** Downloads the contacts. It precedes uploads, so that an older version does not overwrite a newer one. */
+  /**
+   * Downloads the backed-up identities and verified contacts. This runs before any upload, so that
+   * this device does not overwrite a newer version in the backup with its older one.
+   */
   async #check(keys: BackupKeys): Promise<void> {
     for (const prefix of [IDENTITY_PREFIX, LEGACY_CONTACT_PREFIX]) {
       for (let after: string | null = ''; after !== null && !this.#isStopped;) {
@@ -305,7 +321,7 @@ export class BackupSync {
   }
 }
 
-/** Whether the cluster may have another backup than this device's, or none. */
+/** Whether this error suggests that the cluster's backup was replaced or deleted. */
 function isOtherBackup({ code }: SynodError): boolean {
   return code === 'conflict' || code === 'not_found'
 }
@@ -321,7 +337,10 @@ function isRefusal(error: unknown): error is SynodError {
   )
 }
 
-/** A cursor that does not advance ends the listing. */
+/**
+ * Returns the cursor of the next page, or null at the end. A cursor that does not advance also ends
+ * the listing, so that it cannot loop forever.
+ */
 function nextAfter({ next }: EntryPage, after: string): string | null {
   return next !== null && next > after ? next : null
 }

@@ -1,14 +1,18 @@
 // Identifies pictures, audio and video by their first bytes.
 //
-// A blob URL has the origin of the page, so a blob whose type is HTML or SVG could run a script when
-// it is opened. The type of a blob therefore never comes from the sender. A playlist is not listed
-// here, because a player would fetch the addresses in it.
+// A blob URL has the origin of the page, so a blob whose type is HTML or SVG could run a script
+// when it is opened. The client therefore never takes a blob's type from the sender. Playlist
+// formats are deliberately not recognised, because a media player would fetch the addresses in a
+// playlist.
 
 export const UNKNOWN_TYPE = 'application/octet-stream'
-/** The bytes that `sniffType` reads. */
+/** How many bytes `sniffType` reads from the start of a file. */
 export const SNIFF_BYTES = 16
 
-/** A container that may hold either audio or video is listed as video. */
+/**
+ * The signatures of the recognised formats. A container format that may hold either audio or video
+ * is listed as video.
+ */
 const SIGNATURES: [RegExp, string][] = [
   /* eslint-disable no-control-regex -- These patterns match bytes, not text. */
   [/^\x89PNG\r\n\x1a\n/, 'image/png'],

@@ -224,7 +224,8 @@ test('the type of a download comes from its content, also for the sender', async
       'image/gif',
     ])
   }
-  // A player would fetch the addresses in a playlist, whatever its encoding.
+  // A playlist must not be recognised as media in any encoding, because a player would fetch the
+  // addresses in it.
   for (const head of ['#EXTM3U\n', '#EXTftyp', '\xff\xfe#\0E\0', '<?xml'])
     expect(await sniffType(fileOf(head, 16))).toBe('application/octet-stream')
 })

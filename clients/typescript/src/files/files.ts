@@ -20,7 +20,10 @@ export interface DownloadOptions {
   signal?: AbortSignal | undefined
   /** Receives the fraction downloaded, from 0 to 1. */
   onProgress?: ((fraction: number) => void) | undefined
-  /** A larger file rejects with `too_large`. Use it for automatic downloads, since a sender can misstate a size. */
+  /**
+   * If the file is larger than this, the call rejects with `too_large`. Set this for automatic
+   * downloads, since a sender can misstate a file's size.
+   */
   maxBytes?: number | undefined
 }
 
@@ -81,7 +84,7 @@ export class Files {
       onProgress?.(isLast ? 1 : (from + SEGMENT_BYTES) / size)
     }
     const blob = await withSniffedType(new Blob(parts))
-    // A full disk must not fail the download.
+    // Ignore a failure to cache the file, so that a full disk does not fail the download.
     if (blob.size <= CACHED_FILE_BYTES_MAX)
       await this.#store.cacheFile(uri, blob, Date.now()).catch(() => {})
     return blob
@@ -98,9 +101,11 @@ export class Files {
   }
 
   /**
-   * Browsers only: loads a file into an element until `signal` aborts. When a link expires or its
-   * node fails, playback continues at the same position with a new one. Resolves once the element
-   * knows the duration.
+   * Browsers only: loads a file into a media element, and keeps it playable until `signal` aborts.
+   * Resolves once the element knows the duration.
+   *
+   * If the file's link expires or the node that serves it fails, playback continues at the same
+   * position with a new link.
    */
   attach(element: HTMLMediaElement, uri: string, options: PlayerOptions): Promise<void> {
     return attachPlayer(element, (mustDownload) => this.#open(uri, options, mustDownload), options)
@@ -140,7 +145,10 @@ export class Files {
   }
 }
 
-/** The sender chooses the URI, and a request carries this user's token. */
+/**
+ * Returns the asset that `uri` names, or throws if it names none. The client must not fetch any
+ * other URI, because the sender chooses the URI and the request carries this user's token.
+ */
 function requireAsset(uri: string): string {
   const asset = assetId(uri)
   if (!asset) throw invalid('uri', 'must be the URI of a file in this cluster')
@@ -151,7 +159,10 @@ function requirePlayable(type: string): void {
   if (!/^(audio|video)\//.test(type)) throw unsupportedFile()
 }
 
-/** Repeats a request that may succeed later. Each attempt goes to the node that is connected by then. */
+/**
+ * Retries a request while it fails with an error that may be temporary. Each attempt goes to the
+ * node that the client is connected to at that time.
+ */
 async function retrying<T>(request: () => Promise<T>, signal: AbortSignal | undefined): Promise<T> {
   for (let attempt = 0; ; attempt += 1) {
     throwIfAborted(signal)

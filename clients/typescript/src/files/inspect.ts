@@ -5,9 +5,15 @@ import { withSniffedType } from './content-type.js'
 import type { FileToSend, MediaInfo } from './uri.js'
 import { completeWebm } from './webm.js'
 
-/** A decoded pixel takes four bytes, however small the file is. */
+/**
+ * The most pixels that a picture may have. This limits memory use: each decoded pixel takes four
+ * bytes, however small the file is.
+ */
 const PIXELS_MAX = 50_000_000
-/** A browser may never load the metadata of a format that it half supports. */
+/**
+ * How long to wait for a recording's metadata. If a browser only partly supports a format, it may
+ * never load the metadata.
+ */
 const METADATA_TIMEOUT_MS = 3_000
 
 /** A URL that is valid until `release` is called. */

@@ -1,16 +1,26 @@
 // Keeps a media element supplied with a working URL.
 //
-// An element does not say why it failed. So a failure first gets a new URL, at the same position. A
-// second failure at that position means that the file cannot be played.
+// An element does not say why it failed. So after a first failure, the player gives it a new URL
+// and resumes at the same position. A second failure at that position means that the file cannot be
+// played.
 
 import type { DownloadOptions } from './files.js'
 import { unsupportedFile, type FileUrl } from './inspect.js'
 
-/** Failures that are at most this far apart have the same cause. */
+/**
+ * Two failures whose playback positions are at most this far apart are assumed to have the same
+ * cause.
+ */
 const SAME_POSITION_SECONDS = 1
-/** A failure after this long has a new cause, such as the expiry of the next link. */
+/**
+ * A failure that comes this long after the previous one is assumed to have a new cause, such as the
+ * expiry of the replacement link.
+ */
 const SAME_FAILURE_MS = 10 * 60_000
-/** A file without a duration in its header is read to its end, up to this size. */
+/**
+ * If a file's header has no duration, the player reads the file to its end to find the duration. It
+ * does so only for files up to this size.
+ */
 const SCANNED_BYTES_MAX = 64 << 20
 const SCAN_TIMEOUT_MS = 10_000
 const STALE_CHECK_MS = 500
@@ -18,9 +28,12 @@ const STALE_CHECK_MS = 500
 const NO_SOUND_DEVICE = 'OnMediaSinkAudioError'
 
 export interface PlayerOptions extends DownloadOptions {
-  /** Empties the element and releases the URL. */
+  /** When this signal aborts, the player empties the element and releases the URL. */
   signal: AbortSignal
-  /** Receives a failure that ends playback after `attach` has resolved, and where playback was. */
+  /**
+   * Called if a failure ends playback after `attach` has resolved. It receives the error and the
+   * state of playback at that time.
+   */
   onError?: ((error: unknown, state: PlaybackState) => void) | undefined
 }
 
@@ -29,7 +42,7 @@ export interface MediaUrl extends FileUrl {
   size: number
   /** The URL is not at the client's own address, so the page's content security policy may forbid it. */
   isOtherNode: boolean
-  /** The client has since moved to another node. */
+  /** Whether the client has moved to another node since this URL was created. */
   isStale(): boolean
 }
 
@@ -53,7 +66,10 @@ export function attachPlayer(
   })
 }
 
-/** Runs until the signal aborts or playback fails. Rejects only if that happens before `onLoaded`. */
+/**
+ * Keeps the element supplied with a URL until the signal aborts or playback fails. Rejects only if
+ * one of those happens before `onLoaded` is called.
+ */
 async function supply(
   element: HTMLMediaElement,
   open: OpenUrl,
@@ -65,7 +81,8 @@ async function supply(
   let source: MediaUrl | undefined
   let mustDownload = false
   let hasLoaded = false
-  // This happens at once, because the caller may attach another file next.
+  // Empty the element as soon as the signal aborts, because the caller may attach another file
+  // next.
   const empty = () => {
     element.removeAttribute('src')
     element.load()
@@ -77,7 +94,7 @@ async function supply(
       source?.release()
       source = next
       signal.throwIfAborted()
-      // The user may have sought meanwhile.
+      // The user may have moved the playback position in the meantime.
       if (hasLoaded && element.currentTime > 0) state.position = element.currentTime
       if (await load(element, source, state, signal)) {
         hasLoaded = true
@@ -127,18 +144,24 @@ async function load(
   return true
 }
 
-/** Waits until the element fails, or waits for data from a node that the client has left. */
+/**
+ * Resolves when the element fails, or when it is waiting for data from a node that the client has
+ * left.
+ */
 async function untilInterrupted(
   element: HTMLMediaElement,
   source: MediaUrl,
   signal: AbortSignal,
 ): Promise<PlaybackState> {
-  // Chromium sets `paused` before it reports an error, but fires `pause` afterwards.
+  // Track whether the element is playing from its events. Chromium sets `paused` before it reports
+  // an error, but fires the `pause` event only after the error.
   let isPlaying = !element.paused
   const isStarved = () =>
     element.seeking || (isPlaying && element.readyState < element.HAVE_FUTURE_DATA)
   for (;;) {
-    // A browser retries a dead node for half a minute, and the client moves at some point in that time.
+    // While the element is waiting for data, check regularly whether the client has moved to
+    // another node. If the node that serves the file has died, the browser would keep retrying it
+    // for half a minute. The client moves to another node at some point during that time.
     const event = await nextEvent(
       element,
       ['error', 'seeking', 'waiting', 'play', 'pause'],

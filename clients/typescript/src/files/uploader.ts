@@ -39,7 +39,10 @@ export class Uploader {
     for (const controller of this.#running.values()) controller.abort()
   }
 
-  /** Uploads the remaining files of a message. Returns why that failed, if it did. `isEncrypted` is asked for each file. */
+  /**
+   * Uploads the remaining files of a message. Returns the problem if an upload failed.
+   * `isEncrypted` is called again for each file.
+   */
   async upload(message: OutgoingMessage, isEncrypted: () => boolean): Promise<Problem | undefined> {
     const controller = new AbortController()
     this.#running.set(message.id, controller)
@@ -57,7 +60,10 @@ export class Uploader {
     }
   }
 
-  /** Refuses a message before any of its files is uploaded. */
+  /**
+   * Throws `too_large` if any file of a message exceeds the size limit, so that the message fails
+   * before any of its files is uploaded.
+   */
   async #checkSizes(files: OutgoingFile[], isEncrypted: boolean): Promise<void> {
     const stored = await this.rest.uploadLimit()
     if (stored === undefined) return
@@ -88,7 +94,8 @@ export class Uploader {
         progress: { messageId: id, fraction: fraction || 0, fileIndex: index, fileFraction },
       })
     }
-    // An upload resumes only if its key, or lack of one, is unchanged.
+    // An interrupted upload is resumed only if it would use the same key as before, or no key both
+    // times.
     const key = isEncrypted ? file.upload?.key || generateFileKey() : ''
     let at = file.upload?.key === key ? file.upload.at : undefined
     try {
@@ -106,7 +113,9 @@ export class Uploader {
       await this.store.finishUpload(id, index, attachmentUri(path, key, file))
       onProgress(1)
     } catch (error) {
-      // The discarding tab may not have known this upload yet, or found it busy.
+      // If the message was discarded, cancel its upload from this tab too. The tab that discarded
+      // the message may not have known of the upload yet, or may have failed to cancel it because
+      // it was busy.
       if (signal.reason === DISCARDED && at) void this.rest.cancelUpload(at).catch(() => {})
       throw error
     }

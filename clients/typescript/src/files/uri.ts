@@ -1,5 +1,6 @@
-// What the fragment of an attachment's URI carries: the key of an encrypted file, and the shape of
-// a picture or recording. The cluster stores a fragment without reading it.
+// Reads and writes the fragment of an attachment's URI. The fragment carries the key of an
+// encrypted file, and the dimensions and duration of a picture or recording. The cluster stores a
+// fragment without reading it.
 
 /** What a recipient needs to lay out a file before it loads. The sender supplies it, so it may be false. */
 export interface MediaInfo {

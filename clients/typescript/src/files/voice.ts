@@ -11,7 +11,10 @@ const FORMATS = [
   ['audio/mp4', 'm4a'],
 ] as const
 const BITS_PER_SECOND = 48_000
-/** A recording is held in memory, and one that was forgotten must end. */
+/**
+ * The maximum length of a recording. A recording is held in memory, so it must end even if the user
+ * forgets to stop it.
+ */
 const DURATION_MS_MAX = 60 * 60_000
 
 export interface VoiceRecording {
@@ -65,7 +68,7 @@ function record(stream: MediaStream): VoiceRecording {
   const recorder = new MediaRecorder(stream, { mimeType, audioBitsPerSecond: BITS_PER_SECOND })
   const parts: Blob[] = []
   recorder.ondataavailable = ({ data }) => parts.push(data)
-  // Without a time slice, a browser can write the duration into the file's header.
+  // Start without a time slice, so that the browser can write the duration into the file's header.
   recorder.start()
   const startedAt = performance.now()
   let stoppedAt: number | undefined

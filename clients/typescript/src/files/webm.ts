@@ -1,11 +1,16 @@
-// Completes WebM files that were written as a live stream, as `MediaRecorder` does.
+// Adds the missing metadata to WebM files that were written as a live stream, as `MediaRecorder`
+// writes them. This is called completing the file.
 //
 // Such a file has no sizes, duration or index, and Firefox does not mark its audio frames as key
-// frames. Firefox cannot seek in such audio, and Chromium fails to play it. The ids are those of RFC 9559.
+// frames. Firefox cannot seek in such audio, and Chromium fails to play it. The element ids in this
+// module are those of RFC 9559.
 
-/** The bytes that `isLiveWebm` needs. */
+/** How many bytes from the start of a file `isLiveWebm` needs. */
 export const WEBM_HEAD_BYTES = 128
-/** A file is completed in memory, so a larger one stays as it is. */
+/**
+ * The largest file that `completeWebm` rewrites. The work is done in memory, so a larger file is
+ * left as it is.
+ */
 export const COMPLETED_BYTES_MAX = 256 << 20
 
 const ID = {
@@ -36,7 +41,10 @@ const AUDIO_TRACK = 2
 const KEY_FRAME = 0x80
 /** RFC 8794, section 7.2. */
 const NUMBER_BYTES_MAX = 8
-/** Hours of recording have fewer. They bound the work that a hostile file causes. */
+/**
+ * These limits bound the work that a hostile file can cause. Even hours of recording stay below
+ * them.
+ */
 const CLUSTERS_MAX = 10_000
 const ELEMENTS_MAX = 1_000_000
 
@@ -63,7 +71,10 @@ export function isLiveWebm(head: Bytes): boolean {
   return segment?.id === ID.segment && segment.end === Infinity
 }
 
-/** Returns a live WebM file with sizes, a duration and an index. Returns any other file as it is. */
+/**
+ * If the file is a live WebM stream, returns it with sizes, a duration and an index added. Returns
+ * any other file as it is.
+ */
 export async function completeWebm(blob: Blob): Promise<Blob> {
   if (
     blob.size > COMPLETED_BYTES_MAX ||
@@ -98,7 +109,8 @@ function rewrite(bytes: Bytes): Bytes[] | undefined {
         if (entry.id !== ID.trackEntry) continue
         const track = numberIn(entry, ID.trackNumber) ?? 0
         const type = numberIn(entry, ID.trackType) ?? 0
-        // A block has one byte for the number of its track, in every recorder.
+        // Every recorder writes a block's track number in one byte, so larger numbers are not
+        // supported.
         if (track > 0x7f) return undefined
         trackTypes.set(track, type)
         if (!indexedTrack || type === VIDEO_TRACK) indexedTrack = track
@@ -163,7 +175,9 @@ function rewrite(bytes: Bytes): Bytes[] | undefined {
       }),
     )
   }
-  // Numbers have a fixed width, so the length of the index does not depend on the positions in it.
+  // The positions in the index depend on the length of the index itself, so encode it once just to
+  // measure it. This works because numbers have a fixed width, so the length does not depend on the
+  // positions.
   const cues = encodeCues(lengthOf(head) + lengthOf(encodeCues(0)))
   return [
     bytes.subarray(0, header.end),

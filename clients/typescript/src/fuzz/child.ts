@@ -1,4 +1,5 @@
-// The child process of runner.ts. A worker runs the target, so that the main thread can stop an endless loop.
+// The child process that runner.ts starts to run a fuzz target. The target runs in a worker thread,
+// so that the main thread can stop it if it loops forever.
 
 import { writeFileSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
@@ -11,7 +12,10 @@ import type { FuzzJob, FuzzTarget } from './runner.js'
 
 const WATCHDOG_INTERVAL_MS = 25
 
-/** `deadline[0]` is the process's CPU time, in milliseconds, by which the current input must be done; 0 between inputs. */
+/**
+ * `deadline[0]` is the time by which the current input must be done, in milliseconds of the
+ * process's CPU time. It is 0 between inputs.
+ */
 interface WorkerData {
   job: FuzzJob
   deadline: Uint32Array
@@ -29,7 +33,8 @@ function fail(reason: string): void {
 
 function supervise(job: FuzzJob): void {
   const deadline = new Uint32Array(new SharedArrayBuffer(4))
-  // A worker's default stack is four times that of a page or a main thread.
+  // Limit the stack, because a worker's default stack is four times as large as that of a page or a
+  // main thread.
   const resourceLimits = { maxOldGenerationSizeMb: job.heapMiB, stackSizeMb: 1 }
   const worker = new Worker(new URL(import.meta.url), {
     workerData: { job, deadline } satisfies WorkerData,

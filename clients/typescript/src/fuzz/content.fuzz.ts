@@ -1,4 +1,5 @@
-// What another user controls and a node cannot check: decrypted bodies, entries of the key backup, text and files.
+// Fuzz targets for content that another user controls and a node cannot check: decrypted bodies,
+// entries of the key backup, text and files.
 
 import assert from 'node:assert/strict'
 import { createCipheriv } from 'node:crypto'
@@ -39,7 +40,10 @@ const BACKUP_KEYS = { keyId: 'id', key: new Uint8Array(32) }
 let opened: Promise<Device> | undefined
 const sharedDevice = () => (opened ??= openDevice(ME, '1'.repeat(16), []))
 
-/** Encrypts any bytes as an entry (docs/reference/end-to-end-encryption.md, Key backup). */
+/**
+ * Encrypts arbitrary bytes as an entry of the key backup (docs/reference/end-to-end-encryption.md,
+ * Key backup).
+ */
 function backupEntry(id: string, plaintext: Uint8Array): { id: string; data: Uint8Array } {
   const nonce = new Uint8Array(12)
   const cipher = createCipheriv('aes-256-gcm', BACKUP_KEYS.key, nonce)
@@ -48,7 +52,10 @@ function backupEntry(id: string, plaintext: Uint8Array): { id: string; data: Uin
   return { id, data: new Uint8Array(Buffer.concat(parts)) }
 }
 
-/** Checks what an application relies on when it shows a message. */
+/**
+ * Checks that a message is within the bounds that an application relies on when it shows the
+ * message.
+ */
 export function assertBounded({
   seq,
   replyTo,
@@ -82,7 +89,10 @@ function maybeMutated(random: Random, bytes: Uint8Array): Uint8Array {
   return random.oneIn(5) ? random.mutate(bytes) : bytes
 }
 
-/** The callers of the decoders treat an error as an unreadable message or a damaged entry. */
+/**
+ * Runs a decoder, and returns undefined if it throws. An error is not a bug here: the real callers
+ * treat it as an unreadable message or a damaged entry.
+ */
 function unlessMalformed<T>(decode: () => T): T | undefined {
   try {
     return decode()
@@ -91,7 +101,10 @@ function unlessMalformed<T>(decode: () => T): T | undefined {
   }
 }
 
-/** Stores the bodies as one conversation, and does to them what views and the key backup do. */
+/**
+ * Stores the bodies as the messages of one conversation, and processes them as views and the key
+ * backup do.
+ */
 async function storeBodies(bodies: Uint8Array[]): Promise<void> {
   const device = await sharedDevice()
   const store = new Store(memoryStorage())
@@ -127,7 +140,7 @@ export const decryptedBodies: FuzzTarget<Uint8Array[]> = {
     Array.from({ length: 3 }, () =>
       maybeMutated(random, hostileMessage(random, pb.MessageBodySchema)),
     ),
-  // Twice the cluster's limit for a ciphertext.
+  // Skip bodies over 128 KiB, which is twice the cluster's size limit for a ciphertext.
   run: (bodies) =>
     storeBodies(
       bodies.filter((body) => body.length <= 128 << 10 && unlessMalformed(() => decodeBody(body))),
@@ -143,7 +156,8 @@ export const backupEntries: FuzzTarget<{ id: string; bytes: Uint8Array }> = {
       [messageEntryId({ conversation, seq: 2 }), pb.BackedUpMessageSchema],
     ] as const)
     const bytes = hostileMessage(random, schema)
-    // Only the user's own devices can make an entry that decrypts, and they keep to this size.
+    // Cut the entry to 256 KiB. Only the user's own devices can make an entry that decrypts, and
+    // they never make a larger one.
     return {
       id: random.oneIn(10) ? id + hostileText(random) : id,
       bytes: maybeMutated(random, bytes).subarray(0, 256 << 10),

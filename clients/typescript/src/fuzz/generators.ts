@@ -10,7 +10,9 @@ export const PEERS = [direct('mallory'), group('spam')]
 export const CONVERSATIONS = PEERS.map((peer) => deriveConversationId(ME, peer))
 export const ASSET_URI = `/v1.0/asset/${'ab'.repeat(16)}`
 
-/** Repeated, these make long grapheme clusters, or many runs, tokens or escapes. */
+/**
+ * Pieces of text that, when repeated, make long grapheme clusters, or many runs, tokens or escapes.
+ */
 const TEXT_UNITS = [
   '\u0301\u0316',
   '\u0f73',
@@ -60,7 +62,7 @@ const CODES = [
   'rate_limited',
 ]
 
-/** Returns up to 64 KiB of a few repeated units. */
+/** Returns up to 64 KiB of text that repeats a few of the `TEXT_UNITS`. */
 export function hostileText(random: Random): string {
   const unit = Array.from({ length: 1 + random.below(3) }, () => random.pick(TEXT_UNITS)).join('')
   return `a${unit.repeat(random.pick([100, 2_000, 64_000]) / Buffer.byteLength(unit))}`
@@ -109,7 +111,10 @@ export function hostileJson(random: Random, valid: unknown, rarity: number): str
     .join()}}`
 }
 
-/** Encodes a message from its schema, so that a field that is added later is fuzzed too. */
+/**
+ * Encodes a hostile protobuf message. The fields come from the schema, so a field that is added
+ * later is fuzzed too.
+ */
 export function hostileMessage(random: Random, schema: DescMessage): Uint8Array {
   const chosen = schema.members.map((member) =>
     member.kind === 'oneof' ? random.pick(member.fields) : member,

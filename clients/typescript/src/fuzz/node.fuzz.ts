@@ -1,4 +1,4 @@
-// A whole client, with open views, against a node that sends hostile frames and responses.
+// Fuzzes a whole client, with open views, against a node that sends hostile frames and responses.
 
 import assert from 'node:assert/strict'
 import { create, fromBinary, toBinary, type MessageInitShape } from '@bufbuild/protobuf'
@@ -56,7 +56,10 @@ const CONVERSATION = {
   expiredUpTo: 1,
   unreadable: [{ first: 1, last: 1 }],
 }
-/** The fields of all responses that the client reads, so that one body serves for any request. */
+/**
+ * A JSON body with the fields of all the HTTP responses that the client reads, so that the same
+ * body can answer any request.
+ */
 const RESPONSE = {
   messages: [{ payload: [MESSAGE] }],
   next_after_id: null,
@@ -81,10 +84,13 @@ const encodeFrame = (frame: MessageInitShape<typeof pb.ServerFrameSchema>['frame
 
 interface Script {
   frames: (Uint8Array | string)[]
-  /** Each answers one request for a history page, or one send. */
+  /**
+   * Each item of `pages` answers one request for a history page. Each item of `acknowledgements`
+   * answers one send.
+   */
   pages: Uint8Array[]
   acknowledgements: Uint8Array[]
-  /** They are repeated without end. */
+  /** The node repeats these HTTP responses without end. */
   responses: { status: number; body: string }[]
 }
 
@@ -115,7 +121,8 @@ function installNode({ pages, acknowledgements, responses }: Script) {
         onWelcomed(this)
       } else if (frame.case === 'readHistory' || frame.case === 'send') {
         const answer = (frame.case === 'send' ? acknowledgements : pages).pop()
-        // Protobuf merges the two, which sets the tag.
+        // The answer needs the request's tag. Protobuf merges concatenated messages, so appending a
+        // frame that has only the tag sets that field in the answer.
         const tag = encodeFrame({
           case: frame.case === 'send' ? 'sent' : 'historyPage',
           value: { tag: frame.value.tag },
@@ -207,7 +214,8 @@ export const hostileNode: FuzzTarget<Script> = {
       ),
     )
 
-    // Another conversation goes on. Like a node, this delivers again until the message has arrived.
+    // Check that another conversation still works. Like a real node, the test delivers the message
+    // repeatedly until it has arrived.
     let hasArrived = false
     client.on('message', ({ message }) => {
       hasArrived ||= message.sender === 'bob'

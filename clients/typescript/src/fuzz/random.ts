@@ -1,9 +1,12 @@
 // Seeded random choices for fuzz targets.
 
-/** The bytes at which lengths, varints and flags change their meaning. */
+/** Byte values at the boundaries where a length, a varint or a flag changes its meaning. */
 const BOUNDARY_BYTES = [0, 1, 2, 0x3f, 0x40, 0x7f, 0x80, 0xbf, 0xc0, 0xff]
 
-/** A counter passed through the finalizer of MurmurHash3, so that adjacent seeds give unrelated sequences. */
+/**
+ * A seeded random number generator. It passes a counter through the finalizer of MurmurHash3, so
+ * that adjacent seeds give unrelated sequences.
+ */
 export class Random {
   #state: number
 
@@ -31,7 +34,10 @@ export class Random {
     return Uint8Array.from({ length }, () => this.below(256))
   }
 
-  /** Returns a copy with one to four edits. Each replaces a byte, or inserts, removes or repeats a few. */
+  /**
+   * Returns a copy of `original` with one to four edits. Each edit replaces a byte, or inserts,
+   * removes or repeats a few bytes.
+   */
   mutate(original: Uint8Array): Uint8Array<ArrayBuffer> {
     let bytes = Buffer.from(original)
     for (let edits = 1 + this.below(4); edits > 0; edits--) {

@@ -1,5 +1,7 @@
 // Runs a fuzz target in a child process, with limits on the CPU time and the memory of each input
-// (docs/testing.md, Fuzzing the SDK). The limits ignore wall-clock time, so a busy machine fails no run.
+// (docs/testing.md, Fuzzing the SDK).
+//
+// There is no limit on wall-clock time, so a run does not fail just because the machine is busy.
 
 import { execFile } from 'node:child_process'
 import { mkdtemp, readFile, rm } from 'node:fs/promises'
@@ -11,9 +13,12 @@ import { deserialize } from 'node:v8'
 import { build, type Plugin } from 'vite'
 import type { Random } from './random.js'
 
-/** An export of a module that does not import Vitest. `Input` must survive `structuredClone`. */
+/**
+ * A fuzz target. It must be exported by a module that does not import Vitest. `Input` must survive
+ * `structuredClone`.
+ */
 export interface FuzzTarget<Input> {
-  /** Makes an input. Its time is not limited. */
+  /** Generates an input. The time limit does not apply to this call. */
   generate(random: Random): Input | Promise<Input>
   /** Throws if the code under test misbehaves. It must catch the errors that bad input should cause. */
   run(input: Input): unknown
@@ -22,9 +27,12 @@ export interface FuzzTarget<Input> {
 export interface FuzzOptions {
   /** The number of inputs, which `SYNOD_FUZZ_SCALE` multiplies. */
   runs: number
-  /** For one input, on all threads. The default is 3,000. */
+  /** The CPU time limit for one input, counted over all threads. The default is 3,000. */
   cpuMs?: number
-  /** For the JavaScript heap; the whole process, with its buffers, may have three times as much. The default is 256. */
+  /**
+   * The size limit of the JavaScript heap. The whole process, with its buffers, may use three times
+   * as much. The default is 256.
+   */
   heapMiB?: number
 }
 
@@ -38,8 +46,10 @@ export interface FuzzJob extends Required<FuzzOptions> {
 const pathOf = (relative: string) => fileURLToPath(new URL(relative, import.meta.url))
 
 /**
- * Fuzzes the `FuzzTarget` that `module` exports as `name`. Rejects with the seed and the input if the
- * target throws, leaves a rejection unhandled, waits for nothing, or exceeds a limit.
+ * Fuzzes the `FuzzTarget` that `module` exports as `name`.
+ *
+ * Rejects with the seed and the input if the target throws, leaves a rejection unhandled, waits for
+ * a promise that nothing will settle, or exceeds a limit.
  */
 export async function fuzz(
   module: URL,

@@ -1,9 +1,13 @@
-// Test support: recorded attacks on an MLS implementation, each as the first entries of a conversation's log.
+// Test support: recorded attacks on an MLS implementation. Each attack consists of the first
+// entries of a conversation's log.
 //
-// Hostile input gets far only if it is correctly signed, and the module signs nothing that is invalid.
-// So attacks.json.br was recorded once, with src/keys/attacker.ts of version 0.2.0: a member who signs
-// whatever it likes. The file is JSON, compressed with Brotli. It includes the secrets of the victim, a
-// device of the module, to whose key package the Welcomes are encrypted. Its keys protect nothing else.
+// Hostile input gets past the first checks only if it is correctly signed, and the encryption
+// module refuses to sign anything invalid. So attacks.json.br was recorded once, with
+// src/keys/attacker.ts of version 0.2.0, which acted as a member who signs whatever it likes.
+//
+// The file is JSON, compressed with Brotli. It includes the secrets of the victim, which is a
+// device that runs the module. The Welcomes are encrypted to the victim's key package. The victim's
+// keys protect nothing else.
 
 import assert from 'node:assert/strict'
 import { createCipheriv } from 'node:crypto'
@@ -16,16 +20,22 @@ import type { Secret } from './module-types.js'
 import { parseRecording } from './recorded.js'
 
 interface Entry extends EncryptedPayload {
-  /** The end of a large Welcome. It is stored before its encryption, so that it can be compressed. */
+  /**
+   * The last part of a large Welcome. The recording holds it as plaintext, with the key and nonce
+   * to encrypt it, because ciphertext would not compress.
+   */
   welcomeTail?: { key: Uint8Array; nonce: Uint8Array; plaintext: Uint8Array }
 }
 
 export interface Attack {
   name?: string
-  /** What the victim makes of the last entry. */
+  /** The status that the victim shows for the last entry. */
   shown?: EncryptionStatus
   entries: Entry[]
-  /** Key packages of further devices of the attacker. Their ids repeat the digits 1, 2 and so on. */
+  /**
+   * Key packages of the attacker's other devices. The id of the first device repeats the digit 1,
+   * that of the second repeats the digit 2, and so on.
+   */
   published?: Uint8Array[]
 }
 
@@ -38,7 +48,10 @@ type SceneName =
   | `plantedIn${'Nothing' | 'Parent' | 'Leaf'}`
 
 interface Recording {
-  /** The attacker's key packages expire, so `Date.now` must return about this. */
+  /**
+   * The time of the recording. The attacker's key packages expire, so `Date.now` must return a time
+   * close to this one.
+   */
   recordedAt: number
   victim: DeviceIdentity & { keyPackage: Uint8Array; secrets: Secret[] }
   attackerPackage: Uint8Array
@@ -64,7 +77,10 @@ export function unpack({ welcomeTail, ...sealed }: Entry): EncryptedPayload {
   return { ...sealed, handshake: { ...sealed.handshake, welcome } }
 }
 
-/** Returns a device of Anna's, whom Ben has sent the attack through a node that checks nothing. */
+/**
+ * Sets up an attack. Returns the victim, a device of Anna's, with a log in which Ben has sent her
+ * the attack's entries through a node that checks nothing.
+ */
 export async function newScene({ entries, published = [] }: Attack) {
   const log = directCluster()
   const { user, device, secrets, keyPackage } = RECORDING.victim

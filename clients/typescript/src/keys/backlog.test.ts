@@ -11,7 +11,10 @@ import { Keys } from './keys.js'
 
 const BACKLOG = [...'abcdefgh']
 
-/** Leaves a backlog for Anna, who takes a turn for each message. `meanwhile` runs while she decrypts the second one. */
+/**
+ * Leaves a backlog for Anna. Decrypting each message takes her a whole turn (`TURN_MS`).
+ * `meanwhile` runs while she decrypts the second message.
+ */
 async function prepareBacklog(meanwhile = async (_: Client) => {}) {
   const storage = memoryStorage()
   const { anna, ben } = await start(undefined, storage)
@@ -27,7 +30,7 @@ async function prepareBacklog(meanwhile = async (_: Client) => {}) {
     this: Keys,
     ...args
   ) {
-    // A connection may also deliver what Anna has read before.
+    // Count only Ben's messages. A connection may also deliver messages that Anna has read before.
     const isNew = args[0].some(({ sender }) => sender === 'ben')
     if (isNew) decrypted += 1
     if (isNew && decrypted === 2) await meanwhile(client)
@@ -101,7 +104,8 @@ test('a history page and an own message do not hide the backlog', async () => {
 
 test('a backlog that does not fit in the queue arrives on a second connection', async () => {
   const { connect, receive } = await prepareBacklog()
-  // Decryption discards this text.
+  // Pad one message so that the backlog does not fit in the queue. Decryption discards this text,
+  // so it does not appear in the result.
   node.log.messages.at(-4)!.text = 'x'.repeat(QUEUE_BYTES_MAX / 2)
   expect(await receive()).toEqual(BACKLOG)
   expect(connect).toHaveBeenCalledTimes(2)

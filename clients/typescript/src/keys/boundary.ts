@@ -1,9 +1,10 @@
-// Keeps track of where encryption begins in a conversation, because only a node can have written
-// plaintext from there on.
+// Tracks the sequence number at which encryption begins in a conversation (the boundary). Any
+// plaintext after the boundary can only have been written by a node.
 //
-// A device may learn this late. A new one is never delivered the first handshake, and reads the history
-// from its end. So every encrypted message that it sees, and every entry of the key backup, moves the
-// boundary down, and that also hides the plaintext that is already stored above it.
+// A device may learn the boundary late. For example, the first handshake is never delivered to a
+// new device, and that device reads the history backwards from the end. So every encrypted message
+// that the device sees, and every entry of the key backup, can move the boundary to an earlier seq.
+// When that happens, any stored plaintext after the new boundary is hidden too.
 
 import type { ConversationId } from '../ids.js'
 import type { Message } from '../records.js'
@@ -25,7 +26,10 @@ export function hideUnexpectedPlaintext(
   return isWrong ? { ...withoutContent(message), encryption: 'clear' } : message
 }
 
-/** Returns an encrypted message without content. Its plaintext may already be stored. */
+/**
+ * Returns a copy of an encrypted message with its ciphertext and content removed. The store may
+ * already have the decrypted content of that message.
+ */
 export function withoutContent({ sealed, ...message }: Message): Message {
   return {
     ...message,
@@ -46,7 +50,10 @@ export function withoutContent({ sealed, ...message }: Message): Message {
   }
 }
 
-/** Notes that the message at `seq` is encrypted, unless `seq` is 0. Returns the conversation's row. */
+/**
+ * Records that the message at `seq` is encrypted, which may move the boundary back to `seq`. Does
+ * nothing if `seq` is 0. Returns the conversation's row in the `keys` table.
+ */
 export async function lowerBoundary(
   tx: Tables,
   id: ConversationId,
@@ -67,7 +74,10 @@ export async function lowerBoundary(
   return keys
 }
 
-/** Lowers the boundaries to the encrypted ones of `messages`, and hides the plaintext that follows. */
+/**
+ * Lowers each conversation's boundary to its first encrypted message in `messages`, and hides the
+ * plaintext that follows.
+ */
 export async function applyBoundaries(tx: Tables, messages: Message[]): Promise<Message[]> {
   const earliest = new Map<ConversationId, number>()
   for (const { conversation, seq, encryption } of messages) {

@@ -1,5 +1,7 @@
-// The calls that a user's action or the key backup makes to the encryption module. Only the leader tab
-// has the module. It runs each call in a batch, and answers once the batch is stored.
+// The calls that a user's action or the key backup makes to the encryption module.
+//
+// Only the leader tab has the module. That tab runs each call as part of one of the engine's
+// batches, and answers the call once the batch is stored.
 
 import { CLOSED, SynodError, type Problem } from '../errors.js'
 import type { Keyring } from './keyring.js'
@@ -8,11 +10,14 @@ import type { Caller, UserCalls } from './module-types.js'
 interface LeaderCalls extends UserCalls {
   /** Only loads the module. */
   start(): void
-  /** Whether the cluster has this device's newest key package; undefined until it has answered. */
+  /**
+   * Whether the cluster has this device's newest key package. Undefined until the cluster has
+   * answered.
+   */
   isPublished(): boolean | undefined
 }
 
-/** Rejects with a `SynodError`. */
+/** Makes a call to the encryption module. A call that fails rejects with a `SynodError`. */
 export type CallKeys = Caller<LeaderCalls>
 
 export interface KeyCall {
@@ -21,7 +26,10 @@ export interface KeyCall {
 }
 export type KeyResult = { value: unknown } | { problem: Problem }
 
-/** Returns the typed form of a function that passes calls on. */
+/**
+ * Wraps `send`, which forwards untyped calls, in a typed function that returns a call's value or
+ * throws its problem.
+ */
 export function keyCaller(send: (call: KeyCall) => Promise<KeyResult>): CallKeys {
   return (async (method, ...args) => {
     const result = await send({ method, args })
@@ -56,7 +64,7 @@ export class KeyCalls {
     }
   }
 
-  /** Answers the calls of a batch that is stored. */
+  /** Answers the calls that ran in a batch, once that batch is stored. */
   answer(): void {
     for (const { resolve, result } of this.#done.splice(0)) resolve(result)
   }

@@ -1,24 +1,36 @@
 // Shares the time for decryption between senders, so that a flood of expensive MLS messages delays
 // only the conversations that it is sent to (decision 90).
 //
-// Each conversation keeps its order. What waits here is neither stored nor confirmed, so the next
-// connection delivers it again. That also recovers the frames for which the queue had no room.
+// The frames of each conversation stay in order. Frames that wait here are neither stored nor
+// confirmed, so the node delivers them again on the next connection. Frames that were dropped
+// because the queue was full are recovered in the same way.
 
 import type { ConversationId } from '../ids.js'
 import type { EncryptedPayload, Message } from '../records.js'
 import { monotonicNow } from '../runtime.js'
 import type { ServerFrame } from '../wire.js'
 
-/** How long one sender may hold up a batch, apart from the message in progress. */
+/**
+ * How much decryption time one sender's messages may take in a batch. A message whose decryption
+ * has begun is finished even if that takes longer.
+ */
 export const TURN_MS = 200
-/** A sender can queue one frame, and more while they hold fewer of these bytes than remain free. */
+/**
+ * The queue's memory budget.
+ *
+ * A sender can always have one frame in the queue. More frames are accepted only while that
+ * sender's queued frames take fewer bytes than are still free in the budget.
+ */
 export const QUEUE_BYTES_MAX = 64 << 20
 /** Estimated memory of a decoded frame, apart from its content. */
 const FRAME_OVERHEAD_BYTES = 1024
 
 type Decrypt = (frame: ServerFrame) => Promise<ServerFrame>
 
-/** A frame with one message or change. `sender` is empty for a notice of the node. */
+/**
+ * A frame with one message or change. `sender` is empty if the frame is a notice from the node
+ * itself.
+ */
 interface WaitingFrame {
   sender: string
   frame: ServerFrame
@@ -26,18 +38,27 @@ interface WaitingFrame {
 }
 
 export class DecryptionQueue {
-  /** No list is empty. */
+  /** The waiting frames of each conversation. No list in the map is empty. */
   readonly #waiting = new Map<ConversationId, WaitingFrame[]>()
-  /** Conversations that take no more frames on this connection, and the sender whose frame did not fit. */
+  /**
+   * The conversations in which a frame was dropped because the queue was full, each with the sender
+   * of that frame. They accept no more frames on this connection.
+   */
   readonly #overflowed = new Map<ConversationId, string>()
   readonly #bytesBySender = new Map<string, number>()
   #bytes = 0
-  /** Milliseconds spent on each sender's messages since a batch began with nothing waiting. */
+  /**
+   * The milliseconds spent on decrypting each sender's messages. The count restarts whenever a
+   * batch begins with an empty queue.
+   */
   readonly #spent = new Map<string, number>()
 
   /**
-   * `onDelayed` gets the first message of a conversation that has to wait. While `canDecrypt` is false,
-   * every encrypted message does, and the caller must not call `takeTurn`.
+   * `onDelayed` is called when a conversation starts to queue, with its first message that has to
+   * wait.
+   *
+   * While `canDecrypt` returns false, every encrypted message has to wait, and the caller must not
+   * call `takeTurn`.
    */
   constructor(
     private readonly onDelayed: (message: Message) => void,
@@ -59,7 +80,10 @@ export class DecryptionQueue {
     if (this.isEmpty) this.#spent.clear()
   }
 
-  /** Whether dropped frames are next in line. Only a new connection delivers them again. */
+  /**
+   * Whether the next frames to handle in some conversation are ones that were dropped because the
+   * queue was full. The node only delivers them again on a new connection.
+   */
   get needsRedelivery(): boolean {
     return [...this.#overflowed].some(
       ([conversation, sender]) =>
@@ -67,7 +91,10 @@ export class DecryptionQueue {
     )
   }
 
-  /** Forgets the frames of a connection. No later frame of that connection may be admitted. */
+  /**
+   * Discards all queued frames of the current connection. After this call, the caller must not pass
+   * any more frames of that connection to `admit`.
+   */
   clear(): void {
     this.#waiting.clear()
     this.#overflowed.clear()
@@ -122,7 +149,10 @@ export class DecryptionQueue {
     return admitted
   }
 
-  /** Decrypts waiting frames for one turn, beginning with the sender who has cost least. */
+  /**
+   * Decrypts waiting frames for one turn, beginning with the sender whose messages have taken the
+   * least time so far.
+   */
   async takeTurn(decrypt: Decrypt): Promise<ServerFrame[]> {
     const queues = [...this.#waiting].sort(
       ([, a], [, b]) => this.#spentOn(a[0]!.sender) - this.#spentOn(b[0]!.sender),
@@ -136,7 +166,7 @@ export class DecryptionQueue {
         if (frames.length === 0) this.#waiting.delete(conversation)
         const decrypted = await this.#charge(sender, frame, decrypt)
         const last = taken.at(-1)
-        // One frame takes one confirmation.
+        // Merge consecutive deliveries into one frame, so that they need only one confirmation.
         if (last?.type === 'deliver' && decrypted.type === 'deliver')
           last.messages.push(...decrypted.messages)
         else taken.push(decrypted)
@@ -179,7 +209,10 @@ export class DecryptionQueue {
   }
 }
 
-/** Decoded bytes are views, which would keep the whole received frame in memory. */
+/**
+ * Copies the bytes of a payload. The decoded byte arrays are views into the received frame, so
+ * queueing them would keep that whole frame in memory.
+ */
 function copyPayload({ epoch, message, handshake }: EncryptedPayload): EncryptedPayload {
   if (!handshake) return { epoch, ...(message && { message: message.slice() }) }
   const { commit, welcome, groupInfo, change } = handshake

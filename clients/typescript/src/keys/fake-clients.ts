@@ -10,7 +10,10 @@ import { FakeNode } from './fake-node.js'
 
 export let node: FakeNode
 const clients: Client[] = []
-/** What the clients have reported. A test that expects an error removes it. */
+/**
+ * The errors that the clients have reported. A test that expects an error must remove it from this
+ * list.
+ */
 export const errors: Error[] = []
 
 afterEach(async () => {
@@ -42,7 +45,7 @@ export async function open(storage = memoryStorage()): Promise<Client> {
   return client
 }
 
-/** Signs in as a new device, and waits until it could decrypt. */
+/** Signs in as a new device, and waits until the device is ready to decrypt messages. */
 export async function signIn(user: string, storage = memoryStorage()): Promise<Client> {
   const client = await open(storage)
   const published = node.log.packages.size

@@ -29,7 +29,10 @@ export class FakeCluster {
   readonly messages: Message[] = []
   /** Makes publishing key packages fail. */
   isFull = false
-  /** If set, the first handshake is refused with it, as a cluster's policy would. */
+  /**
+   * If set, the first handshake is refused with this problem, as it would be under a cluster's
+   * policy.
+   */
   refusal: Problem | undefined
   epoch = 0
   #oldest = 0
@@ -43,7 +46,10 @@ export class FakeCluster {
     readonly id: string,
     readonly peer: Peer,
     public members: string[],
-    /** By user id, a slash and device id. The logs of one cluster share them. */
+    /**
+     * The key packages, keyed by user id, a slash and device id. All logs of one cluster share this
+     * map.
+     */
     readonly packages = new Map<string, Uint8Array>(),
   ) {}
 

@@ -1,5 +1,8 @@
-// Test support: a device that consists of its keys and a store, and that a test moves step by step.
-// It does what the engine does with `Keys`, but on a `FakeCluster` and by that cluster's clock.
+// Test support: a device that consists only of its keys and a store, and that a test drives step by
+// step.
+//
+// It uses `Keys` in the same way as the engine does, but against a `FakeCluster`, and it takes the
+// time from that cluster's clock.
 
 import { generateId, type Peer } from '../ids.js'
 import { isHandshake, type Message, type OutgoingMessage } from '../records.js'
@@ -57,14 +60,17 @@ export class TestDevice {
     return (await this.store.keys.conversations([this.log.id]))[0]?.state
   }
 
-  /** Gives a device that has not run yet the secrets of a recorded one. */
+  /** Loads the secrets of a recorded device into this device, which must not have run yet. */
   restore(secrets: Secret[]): Promise<void> {
     return this.storage.transaction('write', async (tx) => {
       for (const secret of secrets) await openTables(tx).secrets.put(secret)
     })
   }
 
-  /** Drops all that is not stored, as a closed tab does. The next step starts the device again. */
+  /**
+   * Drops all state that is not stored, as closing a tab does. The next step starts the device
+   * again.
+   */
   close(): void {
     this.#keys?.keyring.close()
     this.#keys = undefined
@@ -157,7 +163,9 @@ export class TestDevice {
     return true
   }
 
-  /** Finds the conversation in its list, marked as encrypted. */
+  /**
+   * Simulates the device finding the conversation in its conversation list, marked as encrypted.
+   */
   async list(): Promise<void> {
     await this.batch((keys) => keys.joinListed([{ id: this.log.id, peer: this.peer }]))
   }

@@ -29,9 +29,14 @@ export class FakeNode {
   isQuotaUsed = false
   /** Makes REST calls fail, and leaves connections open. */
   isRestDown = false
-  /** Answers requests for one entry of the list. A consumer needs that, but an entry can overtake a delivery. */
+  /**
+   * Whether the node answers requests for a single entry of the conversation list.
+   *
+   * A consumer needs these answers. The drawback is that a client may then get an entry before the
+   * delivery of a message that the entry already includes.
+   */
   servesEntries = false
-  /** What the welcome says about the cluster's policy. */
+  /** The cluster's encryption policy, as the node reports it in the welcome frame. */
   isEncryptionForbidden = false
   #changes = 0
   readonly #connections = new Map<Connection, DeviceIdentity>()
@@ -40,7 +45,7 @@ export class FakeNode {
   #devices = 0
   readonly logs: FakeCluster[]
 
-  /** `log` is the conversation that most tests use alone. */
+  /** `log` is the default conversation. Most tests use no other. */
   constructor(readonly log: FakeCluster) {
     this.logs = [log]
   }

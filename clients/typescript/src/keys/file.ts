@@ -13,7 +13,7 @@ const TAG_BYTES = 16
 export const SEGMENT_BYTES = 1 << 20
 const PLAINTEXT_BYTES = SEGMENT_BYTES - TAG_BYTES
 
-/** Bytes that are read in parts. A `Blob` is one. */
+/** A sequence of bytes that can be read in parts, such as a `Blob`. */
 export interface ByteSource {
   size: number
   slice(from: number, to: number): Blob | Promise<Blob>
@@ -32,7 +32,10 @@ export function plaintextSize(bytes: number): number {
   )
 }
 
-/** Encrypts a file on demand and deterministically, so that an interrupted upload can resume. */
+/**
+ * Returns a source that encrypts the parts of a file as they are read. The ciphertext is the same
+ * every time, so an interrupted upload can resume.
+ */
 export function encryptFile(file: Blob, key: string): ByteSource {
   const count = Math.max(1, Math.ceil(file.size / PLAINTEXT_BYTES))
   return {
@@ -78,7 +81,10 @@ function importKey(key: string): Promise<CryptoKey> {
   return crypto.subtle.importKey('raw', fromHex(key), 'AES-GCM', false, ['encrypt', 'decrypt'])
 }
 
-/** Each key encrypts only one file, so the position alone makes a nonce unique. */
+/**
+ * Returns the AES-GCM parameters for a segment. Each key encrypts only one file, so the segment's
+ * position is enough to make the nonce unique.
+ */
 function algorithm(index: number, isLast: boolean): AesGcmParams {
   const iv = new Uint8Array(12)
   new DataView(iv.buffer).setUint32(7, index)

@@ -21,7 +21,7 @@ afterEach(() => {
 const isReset = ({ messages }: FakeCluster) =>
   messages.at(-1)!.sealed!.handshake!.commit.length === 0
 
-// The runner has its own limits.
+// These tests have no timeout, because the fuzz runner enforces its own limits.
 test.for([
   { name: 'knownAttacks', runs: known.length, cpuMs: 10_000 },
   { name: 'signedInput', runs: random.length },
@@ -67,7 +67,9 @@ test('a node that repeats epochs cannot pile up retired groups', async () => {
   expect(Math.max(...storedCounts)).toBeLessThanOrEqual(storedCounts[0]!)
 })
 
-// Removing the author, at leaf 0, would blank neither the leaf nor the parent that has her key.
+// The Welcome's author, at leaf 0, has planted her key in another leaf or in a parent node of the
+// MLS tree. Removing her from the group would not blank that leaf or node, so her key would stay in
+// the tree.
 test.each([
   ['Nothing', 'joined'],
   ['Parent', 'outside'],

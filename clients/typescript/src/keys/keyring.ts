@@ -1,5 +1,5 @@
-// The device's keys inside the encryption module: it loads the module when that is wanted, and gives
-// it each conversation's secrets before their first use.
+// Manages the device's keys inside the encryption module. It loads the module on demand, and gives
+// the module each conversation's secrets before their first use.
 
 import type { SynodError } from '../errors.js'
 import type { ConversationId } from '../ids.js'
@@ -7,9 +7,16 @@ import type { BatchResult, Caller, DeviceMethods } from './module-types.js'
 import { openDevice, type Device } from './module.js'
 import type { KeyStore } from './store.js'
 
-/** Conversations that one batch shows to a review. Each costs a read, and maybe a commit. */
+/**
+ * The most conversations that one batch passes to the module during a review, which reports the
+ * status of every encrypted conversation. Each conversation costs a store read, and maybe an MLS
+ * commit.
+ */
 const REVIEW_STEP = 8
-/** A connection can outlive a key package. */
+/**
+ * How often this device's key package is checked. A single check on connecting is not enough,
+ * because a connection can last longer than a key package is valid.
+ */
 const PACKAGE_CHECK_INTERVAL_MS = 24 * 3600 * 1000
 
 type Stored = Awaited<ReturnType<KeyStore['start']>>
@@ -20,17 +27,20 @@ export class Keyring {
   #isLoading = false
   #isClosed = false
   #device: Device | undefined
-  /** `begin` has given the module what it needs before other calls. */
+  /** Whether `begin` has loaded the data that the module needs before any other call. */
   #isPrepared = false
   #loaded = new Set<ConversationId>()
   #wasCalled = false
-  /** What limited the requests in the last batch. If it changes, more may be due. */
+  /**
+   * The `requestsMax` and `behind` arguments of the last `finish`, as a string. They limit which
+   * requests the module makes, so more requests may be due when they change.
+   */
   #lastSituation = ''
   #packageCheckAt = 0
   #isReviewWanted = false
   #last: Pick<BatchResult, 'review' | 'wakeAt' | 'isPublished'> | undefined
 
-  /** `onLoaded` is called when an attempt to load the module has ended, in either way. */
+  /** `onLoaded` is called when an attempt to load the module has succeeded or failed. */
   constructor(
     private readonly me: { user: string; device: string },
     private readonly store: KeyStore,
@@ -42,15 +52,18 @@ export class Keyring {
   get isReady(): boolean {
     return this.#isPrepared
   }
-  /** Whether the module is there or on its way. */
+  /** Whether the module is loaded or loading. */
   get isWanted(): boolean {
     return this.#isLoading || this.#device !== undefined
   }
-  /** Whether this device may have published a key package, so that messages may be encrypted for it. */
+  /**
+   * Whether this device may have published a key package. If so, others may have encrypted messages
+   * for it.
+   */
   get hasSecrets(): boolean {
     return this.stored.secrets.length > 0 || this.#isPrepared
   }
-  /** Whether the next batch has work here, even without an event. */
+  /** Whether the keyring has work for the next batch, even if no event arrives. */
   get hasWork(): boolean {
     return this.#isPrepared
       ? this.#isReviewWanted || !!this.#last?.review
@@ -83,7 +96,10 @@ export class Keyring {
       .catch(() => {})
   }
 
-  /** Has the module report on all encrypted conversations, from the next batch on. */
+  /**
+   * Asks the module to report the status of every encrypted conversation, starting with the next
+   * batch.
+   */
   requestReview(): void {
     this.#isReviewWanted = true
   }
@@ -94,7 +110,10 @@ export class Keyring {
     this.#device = undefined
   }
 
-  /** Requires `isReady`. A call that names a conversation must follow `use`. */
+  /**
+   * Calls a method of the module. Requires `isReady`. Before a call about a conversation, call
+   * `use` for that conversation.
+   */
   readonly call: Caller<DeviceMethods> = (method, ...args) => {
     if (!this.#device) return Promise.reject(new Error('the keys are closed'))
     this.#wasCalled = true
@@ -109,8 +128,8 @@ export class Keyring {
   }
 
   /**
-   * Starts a batch. `use` must load a conversation's secrets into the module. Returns true if the module
-   * has just taken over the keys of version 0.2.
+   * Starts a batch. `use` must load a conversation's secrets into the module. Returns true if the
+   * module has just imported the keys that version 0.2 stored.
    */
   async begin(use: (id: ConversationId) => Promise<void>): Promise<boolean> {
     if (!this.#device) return false
@@ -122,7 +141,8 @@ export class Keyring {
       await use(id)
       await this.call('importConversation', id, conversation)
     }
-    // This comes before any call that could start the review again.
+    // Continue a review that is in progress. This must come before any call that could restart the
+    // review.
     const review = this.#last?.review
     if (review) {
       const ids = await this.store.toReview(review.after, REVIEW_STEP, review.commits)
@@ -142,10 +162,11 @@ export class Keyring {
   }
 
   /**
-   * Ends a batch. Returns undefined if the module can have nothing to report, as with plain chat.
+   * Ends a batch and returns the module's report. Returns undefined if the module cannot have
+   * anything to report, as when all conversations are plaintext.
    *
-   * `now` is monotonic time in milliseconds. At most `requestsMax` requests are returned. `behind` lists
-   * the conversations with messages that wait to be decrypted.
+   * `now` is monotonic time in milliseconds. At most `requestsMax` requests are returned. `behind`
+   * lists the conversations with messages that wait to be decrypted.
    */
   async finish(
     now: number,

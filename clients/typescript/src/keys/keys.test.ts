@@ -111,7 +111,7 @@ test('after the first two of four devices have left, the others still read each 
   await runUntilIdle(...all)
   anna.encrypt()
   await runUntilIdle(...all)
-  // This leaves the left half of the tree blank.
+  // Removing Anna and Ben leaves the left half of the MLS tree blank.
   for (const user of ['anna', 'ben']) {
     const number = log.remove(user)
     for (const one of [cleo, dan]) await one.notifyRemoval(user, number)

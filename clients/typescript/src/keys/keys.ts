@@ -1,13 +1,14 @@
-// Connects the engine to end-to-end encryption. The rules are not here: they are in the Rust crate
-// clients/e2ee, which runs as WebAssembly in a worker (decision 31).
+// Connects the engine to end-to-end encryption. The encryption rules themselves are in the Rust
+// crate clients/e2ee, which runs as a WebAssembly module in a worker (decision 31).
 //
-// This class decides only what has to be decided without that module, because the module loads late,
-// or never: whether a conversation is known to be encrypted. Messages of a plaintext conversation are
-// sent and shown without the module. In an encrypted one, they wait until the module has loaded.
+// That module loads late, or never. So this class makes the one decision that cannot wait for it:
+// whether a conversation is known to be encrypted. Messages of a plaintext conversation are sent
+// and shown without the module. Messages of an encrypted conversation wait until the module has
+// loaded.
 //
-// The engine works in batches. It calls `begin`, then any other methods, then `finish`, and stores what
-// that returns before it sends or shows anything. If a batch fails, it closes this object and makes a
-// new one from the store.
+// The engine works in batches. It calls `begin`, then any other methods, then `finish`. It stores
+// the result of `finish` before it sends or shows anything. If a batch fails, the engine closes
+// this object and makes a new one from the store.
 
 import { boundCount } from '../bounds.js'
 import type { Problem } from '../errors.js'
@@ -28,14 +29,20 @@ import { PlaintextChecks } from './plaintext-check.js'
 import type { KeyRequest, KeyResponse } from './requests.js'
 import type { ConversationKeys, EncryptionRequest, KeyStore, KeysUpdate } from './store.js'
 
-/** Rows of the table `keys` that stay in memory between batches. */
+/** The most rows of the `keys` table that stay in memory between batches. */
 const CACHED_ROWS_MAX = 1_000
-/** Changes of members that wait for the module. It learns of further ones from the cluster's refusals. */
+/**
+ * The most membership changes that are queued for the module. The module learns of any further
+ * changes from the cluster's refusals.
+ */
 const WAITING_CHANGES_MAX = 10_000
 
 const NO_DEVICE = '0'.repeat(16)
 
-/** `number` is the module's id for the request. It is absent if the SDK itself asks whether a conversation is encrypted. */
+/**
+ * A key request with the `number` that the encryption module gave it. `number` is absent if the
+ * request comes from the SDK itself, to ask whether a conversation is encrypted.
+ */
 export type NumberedRequest = KeyRequest & { number?: number }
 
 type Sending = Map<ConversationId, ConversationStatus | 'plaintext' | 'waiting'>
@@ -50,14 +57,17 @@ export class Keys {
   /** The last status of each conversation as JSON, so that only changes are stored. */
   readonly #reported = new Map<ConversationId, string>()
   #reportedWarnings: string | undefined
-  /** Of the conversations with waiting messages, as of the last `sendable`. */
+  /**
+   * The sending status of each conversation with waiting messages, as of the last call of
+   * `sendable`.
+   */
   #sending: Sending = new Map()
   #lastQueued = 0
-  /** The conversations of the queued messages that have a ciphertext, by message id. */
+  /** For each queued message that has been encrypted, maps the message's id to its conversation. */
   readonly #ciphertexts = new Map<string, ConversationId>()
   /** This device's unanswered handshakes. A conversation has at most one. */
   readonly #handshakes = new Map<ConversationId, OutgoingMessage>()
-  /** What the module has yet to be told. */
+  /** This field and the next two hold what has not been passed to the module yet. */
   readonly #encrypted = new Map<ConversationId, Peer>()
   readonly #memberChanges: MembersChange[] = []
   readonly #rewritten = new Set<ConversationId>()
@@ -86,7 +96,10 @@ export class Keys {
     this.hasEncrypted = hasEncrypted
   }
 
-  /** Whether encrypted messages can be processed. Otherwise they must wait, or they would be lost. */
+  /**
+   * Whether encrypted messages can be processed now. If not, the caller must hold them back,
+   * because processing them would lose them.
+   */
   get canReceive(): boolean {
     return this.keyring.isReady || !this.keyring.hasSecrets
   }
@@ -96,7 +109,10 @@ export class Keys {
     return Math.min(this.#checks.wakeAt(now), this.keyring.wakeAt)
   }
 
-  /** Loads the module because something waits for it. After a failure, only the engine tries again. */
+  /**
+   * Loads the module because something is waiting for it. If loading has failed before, this does
+   * nothing: only the engine retries a failed load.
+   */
   need(): void {
     if (!this.keyring.failure) this.keyring.load()
   }
@@ -128,7 +144,10 @@ export class Keys {
     this.#changedRows.add(id)
   }
 
-  /** Notes that the conversation is encrypted, and if `seq` is given, that its message there is. */
+  /**
+   * Records that the conversation is encrypted. If `seq` is given, also records that the message at
+   * `seq` is encrypted.
+   */
   async #markEncrypted(id: ConversationId, seq = 0): Promise<void> {
     const { state, encryptedFrom = 0 } = (await this.#row(id)) ?? {}
     await this.#updateRow(id, {
@@ -146,7 +165,9 @@ export class Keys {
     await this.#updateRow(id, { isRewritten: false })
   }
 
-  /** Notes that the last batch has found these histories rewritten. */
+  /**
+   * Notes that the last batch has found that the histories of these conversations were rewritten.
+   */
   onRewritten(ids: ConversationId[]): void {
     for (const id of ids) {
       for (const cache of [this.#rows, this.#reported, this.#handshakes]) cache.delete(id)
@@ -192,12 +213,15 @@ export class Keys {
     await this.#tellModule()
   }
 
-  /** Passes on the user's requests to turn encryption on, or to withdraw that. */
+  /**
+   * Passes the user's requests to turn encryption on, and the cancellations of such requests, to
+   * the module.
+   */
   async handleRequests(requests: EncryptionRequest[]): Promise<void> {
     for (const request of requests) {
       const { id, peer, isCancelled } = request
       const { state = 'plaintext' } = (await this.#row(id)) ?? {}
-      // The module may never have heard of a request that is withdrawn.
+      // A cancellation does not need the module if the module never received the original request.
       if (!isCancelled || state !== 'plaintext') {
         if (!this.keyring.isReady) {
           this.need()
@@ -233,7 +257,8 @@ export class Keys {
       if (sending.has(id)) continue
       const { encrypted, encryptionRequested } = byId.get(id) ?? {}
       const state = this.#rows.get(id)?.state
-      // A conversation known to be encrypted stays so for every session of this browser, whatever a node claims.
+      // Once a conversation is known to be encrypted, every session in this browser treats it as
+      // encrypted, whatever a node claims.
       const isEncrypted = encrypted || state === 'outside' || state === 'joined'
       if (!isEncrypted && !encryptionRequested && state !== 'requested') {
         if (!state) unknown.set(id, peer)
@@ -242,7 +267,8 @@ export class Keys {
         if (isEncrypted) await this.joinListed([{ id, peer }])
         await this.#use(id)
         const status = await this.keyring.call('prepareSend', id, peer, withNewMessage.has(id))
-        // A request that another tab has only just stored holds the messages too.
+        // Even if the module reports that encryption was cancelled, another tab may have just
+        // stored a new request for encryption. In that case, the messages must keep waiting.
         sending.set(id, status.state === 'cancelled' && encryptionRequested ? 'waiting' : status)
       } else {
         this.need()
@@ -261,7 +287,10 @@ export class Keys {
     return this.#encrypts(id) !== undefined
   }
 
-  /** Whether messages must be encrypted; undefined while none can be sent. */
+  /**
+   * Whether the conversation's messages must be encrypted. Undefined while no message can be sent
+   * in it.
+   */
   #encrypts(id: ConversationId): boolean | undefined {
     const status = this.#sending.get(id) ?? 'waiting'
     if (typeof status === 'string') return status === 'plaintext' ? false : undefined
@@ -273,18 +302,27 @@ export class Keys {
     return this.hasKeys(id) ? true : this.#encrypts(id)
   }
 
-  /** Of a conversation with waiting messages: whether this device is in its MLS group. */
+  /**
+   * Whether this device is in the conversation's MLS group. Only valid for a conversation with
+   * waiting messages.
+   */
   hasKeys(id: ConversationId): boolean {
     const status = this.#sending.get(id)
     return typeof status === 'object' && status.state === 'joined'
   }
 
-  /** Of a conversation with waiting messages: whether it is too early to say that they cannot be sent. */
+  /**
+   * Whether it is not yet known if the conversation's messages can be sent, so that it is too early
+   * to fail them. Only valid for a conversation with waiting messages.
+   */
   isUndecided(id: ConversationId): boolean {
     return this.#checks.isUndecided(id)
   }
 
-  /** Returns what to send as the first attempt of a message: its ciphertext, the plaintext, or nothing for now. */
+  /**
+   * Prepares the first attempt to send a message. Returns its ciphertext, or `'plaintext'` if it is
+   * to be sent unencrypted, or undefined if it cannot be sent yet.
+   */
   async encrypt(message: OutgoingMessage): Promise<EncryptedPayload | 'plaintext' | undefined> {
     const { id, conversation } = message
     const state = (await this.#row(conversation))?.state
@@ -316,7 +354,8 @@ export class Keys {
       await this.joinListed([{ id, peer: isFromPeer ? { kind: 'direct', name: sender } : peer }])
       return empty
     }
-    // An honest node always names the device, and the module accepts no message without one.
+    // Treat a message without a sending device as forged. An honest node always names the device,
+    // and the module does not accept a message without one.
     if (!message.device || message.device === NO_DEVICE) return { ...empty, encryption: 'forged' }
     await this.#use(id)
     const opened = await this.keyring.call('receive', this.now(), message)
@@ -325,7 +364,9 @@ export class Keys {
     if (status === 'handshake') return newDevices.length > 0 ? { ...empty, newDevices } : empty
     if (!body) return { ...empty, encryption: status }
     if (message.deleted) return { ...empty, encryption: 'opened' }
-    // A message is shown once. The module cannot wait for IndexedDB, so it only names the records.
+    // Treat the message as forged if it has been shown before. The store has records that mark a
+    // message as shown, but the module cannot wait for an IndexedDB read. So the module only
+    // returns the names of those records, and this code looks them up.
     if (await this.store.hasAnySecret(id, shownNames)) return { ...empty, encryption: 'forged' }
     try {
       return {
@@ -341,7 +382,11 @@ export class Keys {
     }
   }
 
-  /** Strips ciphertext from a history page, which is out of order. Whatever is readable is already stored. */
+  /**
+   * Removes the ciphertext from the messages of a history page. They cannot be decrypted here,
+   * because they arrive out of order. If this device can read one of them, it has already stored
+   * the content.
+   */
   async sanitizeHistory(messages: Message[]): Promise<Message[]> {
     await this.#readRows(messages.map(({ conversation }) => conversation))
     return messages.map((message) =>
@@ -381,7 +426,10 @@ export class Keys {
     return handshake
   }
 
-  /** Handles a stored message. If it was a pending handshake, returns it as a message. */
+  /**
+   * Called when the cluster has stored one of this device's messages. If that was a pending
+   * handshake, returns the handshake as a `Message`.
+   */
   async onStored(id: string, seq: number, at: number): Promise<Message | undefined> {
     const handshake = this.#takeHandshake(id)
     const conversation = handshake?.conversation ?? this.#ciphertexts.get(id)
@@ -409,7 +457,10 @@ export class Keys {
     }
   }
 
-  /** Handles a message that was refused for good, or, if `conversation` is given, because of its keys. */
+  /**
+   * Handles the refusal of a message. Without `conversation`, the refusal is permanent. With it,
+   * the message was refused only because of that conversation's keys.
+   */
   async onRefused(
     id: string,
     conversation: ConversationId | undefined,
@@ -429,7 +480,8 @@ export class Keys {
 
   /** Handles the response to a request that `finish` has returned. */
   async onResponse(request: NumberedRequest, response: KeyResponse): Promise<void> {
-    // A handshake for such an epoch would be stored, and could never be encoded in a frame.
+    // Reject an epoch that is out of range. A handshake for it would be stored, but could never be
+    // encoded in a frame.
     if (response.kind === 'encrypted' && response.epoch !== boundCount(response.epoch))
       response = { kind: 'unavailable' }
     if (request.number !== undefined)
@@ -443,8 +495,9 @@ export class Keys {
   }
 
   /**
-   * Ends a batch. Returns what must be stored, if anything, and then at most `requestsMax` requests to
-   * make. The conversations that are `behind` have messages that wait to be decrypted.
+   * Ends a batch. Returns what must be stored, if anything, and at most `requestsMax` requests to
+   * make after storing it. `behind` lists the conversations with messages that wait to be
+   * decrypted.
    */
   async finish(
     requestsMax: number,
@@ -474,7 +527,10 @@ export class Keys {
     }
   }
 
-  /** Takes note of what the module reports, and returns the statuses that have changed. */
+  /**
+   * Applies the module's report of a batch to this object's state, and returns the conversation
+   * statuses that have changed.
+   */
   async #takeOver({ statuses, handshakes, trust }: BatchResult): Promise<ConversationStatus[]> {
     for (const { conversation, peer, id, sealed } of handshakes)
       if (peer) this.#handshakes.set(conversation, handshakeMessage(conversation, peer, id, sealed))
@@ -485,14 +541,18 @@ export class Keys {
       this.#reported.set(id, JSON.stringify(status))
       if (this.#sending.has(id) && !canSend) this.#sending.set(id, status)
       if (state === 'joined' || state === 'outside') await this.#updateRow(id, { state, members })
-      // Once the module allows plaintext again, the conversation no longer needs it.
+      // The request for encryption was cancelled, and the module allows plaintext again. Mark the
+      // conversation as plaintext, so that it no longer depends on the module.
       else if (state === 'cancelled' && canSend && (await this.#row(id))?.state === 'requested')
         await this.#updateRow(id, { state: 'plaintext' })
     }
     return changed
   }
 
-  /** A warning is about a user, so it shows in all their conversations. A review reports each of them. */
+  /**
+   * Requests a review if the trust warnings have changed. A warning is about a user, so it affects
+   * every conversation with that user. The review reports the new status of each conversation.
+   */
   #onWarnings(warnings: string): void {
     if ((this.#reportedWarnings ?? warnings) !== warnings) this.keyring.requestReview()
     this.#reportedWarnings = warnings

@@ -44,7 +44,7 @@ test('where encryption is forbidden and nothing is encrypted, the module is neve
   await eventually(() => texts(anna)).toEqual(['plain', 'answer'])
   expect(started).not.toHaveBeenCalled()
 
-  // The same steps do start it elsewhere.
+  // Where encryption is allowed, the same steps do start the module.
   node.isEncryptionForbidden = false
   await signIn('carl')
   expect(started).toHaveBeenCalledOnce()
@@ -132,7 +132,8 @@ test('a decrypted message writes under 8 KB of secrets in a group of 100', async
   }
   await anna.encryption.enable(peerOf(anna))
   expect((await anna.encryption.verifications(peerOf(anna)).load()).members).toHaveLength(99)
-  // A sender's first message also derives its ratchet from the secret tree.
+  // Measure both first and later messages. For a sender's first message, the receiver also derives
+  // that sender's ratchet from the MLS secret tree.
   const sizes: number[] = []
   for (const at of [0, 0, 50, 98]) {
     const sender = devices[at]!
@@ -146,7 +147,8 @@ test('a decrypted message writes under 8 KB of secrets in a group of 100', async
     sizes.push(written.bytes)
   }
   expect(Math.min(...sizes)).toBeGreaterThan(0)
-  // The random keys decide where a value is cut into pieces, so one message can be an outlier.
+  // Check the average, because a single message can be an outlier: the points at which a stored
+  // value is cut into pieces depend on the random keys.
   expect(sizes.reduce((sum, size) => sum + size) / sizes.length).toBeLessThan(8_000)
 })
 
@@ -171,7 +173,8 @@ test('with more conversations than stay in memory, a start loads none, and a ver
     'after its eviction',
   )
   await Promise.all([anna.close(), ben.close()])
-  // This node delivers Anna's own handshakes on her next connection. After that, all groups are idle.
+  // The fake node delivers Anna's own handshakes to her on her next connection. Connect once to
+  // receive them, so that all groups are idle afterwards.
   const again = await open(storage)
   await eventually(() =>
     logs.every((log) => node.cursor('0000000000000001', log) === log.messages.length),
@@ -187,7 +190,8 @@ test('with more conversations than stay in memory, a start loads none, and a ver
   await back.encryption.verify(direct('ben'), number!)
   await eventually(() => states(back)).toEqual(logs.map(() => 'verified'))
 
-  // A warning is about a user, so it also shows where the device never was.
+  // A warning is about a user, so it also shows in conversations that the forged device never
+  // joined.
   const forged = new TestDevice(first, 'ben', FORGED_DEVICE)
   await forged.list()
   await runUntilIdle(forged)

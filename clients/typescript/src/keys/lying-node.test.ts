@@ -1,4 +1,4 @@
-// Attacks of a node on whole clients that have verified each other.
+// Tests in which a malicious node attacks whole clients that have verified each other.
 
 import { expect, test, vi } from 'vitest'
 import type { Client } from '../client.js'
@@ -59,7 +59,10 @@ function draft(text: string): OutgoingMessage {
   }
 }
 
-/** Has a forged device of Ben's join and write. Nothing is delivered. */
+/**
+ * Makes a forged device of Ben's join the conversation and send a message. The handshake and the
+ * message are not delivered to any client yet.
+ */
 async function forgeDevice() {
   const device = new TestDevice(node.log, 'ben', FORGED_DEVICE)
   device.enqueue('forged')
@@ -105,7 +108,8 @@ test('an old message is not shown again after a replay of the first handshake', 
 test('of several ciphertexts for one message id, only the first is shown, also after a restart', async () => {
   const { anna, storage } = await startVerified()
   const { device, handshake, message } = await forgeDevice()
-  // A node gets these by telling the sender that the message was refused.
+  // A node can obtain several ciphertexts of one message by telling the sender that the message was
+  // refused.
   const copies: Message[] = []
   for (const seq of [5, 6, 7, 8])
     await device.batch(async (keys) => {

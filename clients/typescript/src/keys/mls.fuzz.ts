@@ -1,5 +1,5 @@
-// Fuzz targets for the MLS input of a device. They run the real module, and a trap in it fails the
-// call, and so the target.
+// Fuzz targets for the MLS input of a device. They run the real encryption module. A WebAssembly
+// trap in the module makes the call fail, which fails the target.
 
 import assert from 'node:assert/strict'
 import type { Random } from '../fuzz/random.js'
@@ -61,7 +61,7 @@ function mutate(random: Random, { epoch, message, handshake }: EncryptedPayload)
 
 let fresh: Attack | undefined
 
-/** A seed fixes the edits. The keys of a fresh history are random. */
+/** The seed determines the mutations, but not the keys of a fresh history, which are random. */
 export const mutatedInput: FuzzTarget<Attack> = {
   async generate(random) {
     const { entries, published = [] } = random.oneIn(2)

@@ -12,21 +12,26 @@ import type { IdentityStatus, MemberVerification } from '../types.js'
 import type { DeviceListing, KeyRequest, KeyResponse } from './requests.js'
 import type { OldConversation, OldTrust } from './version-0.2.js'
 
-/** A stored secret. `conversation` is empty for one of the device, and `name` is in hexadecimal. */
+/**
+ * A stored secret. `conversation` is empty if the secret belongs to the device as a whole. `name`
+ * is in hexadecimal.
+ */
 export interface Secret {
   conversation: ConversationId
   name: string
   value: Uint8Array
 }
 
-/** A secret without a value was deleted. */
+/** A change to a stored secret. If `value` is undefined, the secret was deleted. */
 export type SecretChange = Omit<Secret, 'value'> & { value: Uint8Array | undefined }
 
 export interface ConversationStatus {
   id: ConversationId
   /**
-   * `requested`: the user has asked for encryption, and it has not begun. `cancelled`: they have
-   * withdrawn that. `outside`: it is encrypted, and this device lacks the keys. `joined`: it has them.
+   * - `requested`: the user has asked for encryption, but it has not begun.
+   * - `cancelled`: the user has withdrawn that request.
+   * - `outside`: the conversation is encrypted, and this device lacks the keys.
+   * - `joined`: the conversation is encrypted, and this device has the keys.
    */
   state: 'requested' | 'cancelled' | 'outside' | 'joined'
   canSend: boolean
@@ -40,40 +45,61 @@ export interface ConversationStatus {
 }
 
 export interface TrustSummary extends Omit<IdentityStatus, 'loading'> {
-  /** The verified contacts and the own user. Each approved device is its id, a slash and its key. */
+  /**
+   * The verified contacts and this device's own user. Each approved device is written as its id, a
+   * slash and its key.
+   */
   contacts: { user: string; approved: string[] }[]
   warnings: NewDevice[]
-  /** How many identities the key backup lacks. */
+  /** The number of identities that have yet to be uploaded to the key backup. */
   uploads: number
 }
 
 export interface BatchResult {
-  /** Must be stored before anything is sent or shown, and before the next call. */
+  /**
+   * The changes to secrets. The caller must store them before it sends or shows anything, and
+   * before its next call to the module.
+   */
   changes: SecretChange[]
-  /** Of the conversations that may have changed. */
+  /** The statuses of the conversations that may have changed. */
   statuses: ConversationStatus[]
   /** The conversations that are still in the module's memory. */
   loaded: ConversationId[]
-  /** Each is reported once, and must be sent until the cluster answers. */
+  /**
+   * Handshakes to send. The module reports each handshake only once, so the caller must keep
+   * resending it until the cluster answers.
+   */
   handshakes: { conversation: ConversationId; peer?: Peer; id: string; sealed: EncryptedPayload }[]
   requests: (KeyRequest & { number: number })[]
-  /** Set if it may have changed. */
+  /** The current trust summary, or undefined if it cannot have changed. */
   trust: TrustSummary | undefined
-  /** Whether the cluster has the newest key package; undefined until it has answered. */
+  /**
+   * Whether the cluster has this device's newest key package. Undefined until the cluster has
+   * answered.
+   */
   isPublished: boolean | undefined
-  /** Set while the module wants to be shown all encrypted conversations, with `review`. */
+  /**
+   * Set while a review is in progress. In a review, the caller passes all encrypted conversations
+   * to the module, by calling `review` for each.
+   */
   review: { after: ConversationId; commits: boolean } | undefined
   /** When more requests may be due. */
   wakeAt: number | undefined
 }
 
 export interface Opened {
-  /** `known`: this device has sent or processed the message, so the result is in the store. */
+  /**
+   * The outcome of processing the message. `known` means that this device has sent or processed the
+   * message before, so its content is already in the store.
+   */
   status: 'opened' | 'known' | 'handshake' | 'invalid' | 'before' | 'gone' | 'forged'
   /** The encoded plaintext. */
   body?: Uint8Array
   signer?: Signer
-  /** If the conversation has a stored secret of one of these names, the message is a replay and must not be shown. */
+  /**
+   * The names of the secrets that would mark this message as already shown. If the conversation has
+   * a stored secret with one of these names, the message is a replay and must not be shown.
+   */
   shownNames: string[]
   /** The user or group from which the conversation's id derives. */
   peer?: Peer
@@ -104,14 +130,20 @@ export interface BackupMessage {
 }
 
 export interface RestoredMessage extends BackupMessage {
-  /** Store an empty secret of this name with the message, so that its ciphertext cannot arrive as a new one. */
+  /**
+   * The name of an empty secret that the caller must store together with the message. That secret
+   * prevents the message's ciphertext from being accepted later as a new message.
+   */
   shownName: string
 }
 
-/** The methods that name no conversation. Any tab may have the leader call them. */
+/** The methods that do not refer to a conversation. Any tab may ask the leader tab to call them. */
 export interface UserCalls {
   observeDevices(devices: DeviceListing): void
-  /** Undefined if this device is not approved, or the contact has no identity. */
+  /**
+   * Returns the safety number to compare with a contact. Returns undefined if this device is not
+   * approved, or if the contact has no identity.
+   */
   safetyNumber(contact: DeviceListing): string | undefined
   verify(contact: DeviceListing, safetyNumber: string, unixTime: number): void
   unverify(user: string, unixTime: number): void
@@ -121,10 +153,13 @@ export interface UserCalls {
   newRecoveryKey(): string
   deriveBackupKeys(recoveryKey: string): BackupKeys
   encryptMessages(keys: BackupKeys, messages: BackupMessage[]): BackupEntry[]
-  /** A damaged entry becomes undefined. */
+  /** Decrypts message entries of the key backup. The result is undefined for each damaged entry. */
   decryptMessages(keys: BackupKeys, entries: BackupEntry[]): (RestoredMessage | undefined)[]
   identitiesToUpload(keys: BackupKeys): BackupEntry[]
-  /** Takes note that the backup has these entries, and returns the ids of the damaged ones. */
+  /**
+   * Merges identity entries from the key backup, and records that the backup has them. Returns the
+   * ids of the damaged entries.
+   */
   mergeIdentities(keys: BackupKeys, entries: BackupEntry[]): string[]
 }
 
@@ -139,9 +174,15 @@ export interface DeviceMethods extends UserCalls {
   requireEncryption(id: ConversationId, peer: Peer): void
   cancelEncryption(id: ConversationId): boolean
   historyRewritten(id: ConversationId): void
-  /** Tells the module that messages wait. `isNew`: one of them was queued since the last call. */
+  /**
+   * Tells the module that a conversation has messages waiting to be sent. `isNew` is true if one of
+   * them was queued since the last call.
+   */
   prepareSend(id: ConversationId, peer: Peer, isNew: boolean): ConversationStatus
-  /** Undefined if nothing may be encrypted now. `content` is an encoded `MessageBody`. */
+  /**
+   * Encrypts `content`, which is an encoded `MessageBody`. Returns undefined if nothing may be
+   * encrypted now.
+   */
   encrypt(id: ConversationId, messageId: string, content: Uint8Array): EncryptedPayload | undefined
   messageRefused(id: ConversationId, code: string): void
   /** Returns the devices that the handshake added. */
@@ -152,9 +193,12 @@ export interface DeviceMethods extends UserCalls {
   membersChanged(change: MembersChange): void
   onResponse(now: number, number: number, response: KeyResponse): void
   startReview(): void
-  /** Undefined ends the review. */
+  /** Passes the next conversation to a review. Passing undefined ends the review. */
   review(next: ConversationId | undefined): void
-  /** Makes no request for the conversations that are `behind`, whose next messages may bring keys. */
+  /**
+   * Ends a batch. The module makes no requests for the conversations in `behind`, because their
+   * messages that still wait for decryption may supply the missing keys.
+   */
   finishBatch(now: number, requestsMax: number, behind: ConversationId[]): BatchResult
 }
 

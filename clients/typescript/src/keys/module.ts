@@ -1,5 +1,6 @@
-// Loads the encryption module on demand, and turns calls into messages to it. All clients of a page or
-// a process share one worker, which ends with the last of them.
+// Loads the encryption module on demand, and turns calls into messages to the worker that runs it.
+//
+// All clients of a page or a process share one worker, which ends when the last of them closes.
 
 import { isSupported, start, type Port } from '#e2ee'
 import { invalid, localProblem, SynodError } from '../errors.js'
@@ -20,7 +21,10 @@ const REFUSALS: Record<string, string> = {
 interface Reply {
   id: number
   value?: unknown
-  /** A string describes a failure, and an object is a refusal. */
+  /**
+   * Set if the call did not succeed. A string describes a failure. An object means that the module
+   * refused the call, and has the refusal's code.
+   */
   error?: string | { code: string }
   isFatal?: boolean
 }
@@ -81,7 +85,7 @@ class Host {
     else if (this.#waiting.size === 0) this.#port?.setBusy(false)
   }
 
-  /** Fails all calls. The next device gets a new worker. */
+  /** Stops the worker and fails all its calls. The next device that is opened gets a new worker. */
   stop(cause?: unknown): void {
     if (shared === this) shared = undefined
     this.#failure ??= new Error('the encryption worker has stopped', { cause })
@@ -136,7 +140,10 @@ function loadFailure(cause: unknown): SynodError {
   return new SynodError(problem, { cause })
 }
 
-/** The module runs, so loading it again would not help. */
+/**
+ * Returns the error for stored keys that cannot be read. The module itself is running, so loading
+ * it again would not help.
+ */
 function openFailure(cause: unknown): SynodError {
   const detail = `This device's stored keys cannot be read: ${(cause as Error).message}. Sign out and in again.`
   return new SynodError(localProblem('internal', detail), { cause })

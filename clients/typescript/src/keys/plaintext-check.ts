@@ -1,18 +1,23 @@
-// Asks the cluster whether a conversation is encrypted, before this device first writes to it. An honest
-// node would refuse plaintext there, but only after it has seen the text. This needs no keys, so plain
-// chat works without the encryption module.
+// Asks the cluster whether a conversation is encrypted, before this device first writes to it.
+//
+// An honest node would refuse plaintext in an encrypted conversation, but by then the node has seen
+// the text. So the device asks first. The check needs no keys, so plaintext conversations work
+// without the encryption module.
 
 import type { ConversationId, Peer } from '../ids.js'
 import type { KeyResponse } from './requests.js'
 
 const BACKOFF_INITIAL_MS = 100
 const BACKOFF_MS_MAX = 5_000
-/** A user who may not see a conversation can be added to it without any notification. */
+/**
+ * The delay before a refused check is repeated. The check must be repeated because a user who may
+ * not see a conversation can be added to it later without any notification.
+ */
 const REFUSED_RETRY_DELAY_MS = 60_000
 
 interface Check {
   peer: Peer
-  /** Infinity while the request is in flight. */
+  /** When the next request is due. Infinity while a request is in flight. */
   dueAt: number
   failures: number
   isRefused: boolean
@@ -21,7 +26,10 @@ interface Check {
 export class PlaintextChecks {
   readonly #checks = new Map<ConversationId, Check>()
 
-  /** Sets the conversations in which messages wait for an answer. */
+  /**
+   * Sets the conversations to check: those whose outgoing messages are waiting to learn whether the
+   * conversation is encrypted.
+   */
   setWanted(wanted: Map<ConversationId, Peer>): void {
     for (const id of this.#checks.keys()) if (!wanted.has(id)) this.#checks.delete(id)
     for (const [id, peer] of wanted)
@@ -47,7 +55,10 @@ export class PlaintextChecks {
     return Math.min(Infinity, ...times.filter((at) => at > now))
   }
 
-  /** Returns the conversation's peer if the response settles the question. */
+  /**
+   * Handles the response to a check. If the response says whether the conversation is encrypted,
+   * returns the conversation's peer. Otherwise schedules a retry.
+   */
   onResponse(id: ConversationId, { kind }: KeyResponse, now: number): Peer | undefined {
     const check = this.#checks.get(id)
     if (!check || kind === 'encrypted' || kind === 'notEncrypted') {

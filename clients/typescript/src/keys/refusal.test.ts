@@ -24,7 +24,10 @@ beforeEach(async () => {
   node.log.refusal = { ...problem('not_allowed'), detail: 'Nobody may.' }
 })
 
-/** Calls `encrypt`, and queues a message while the cluster withholds the members. `proceed` ends that. */
+/**
+ * Calls `encrypt`, and queues a message while the cluster holds back the list of members. Calling
+ * `proceed` lets the cluster answer.
+ */
 async function requestWithWaitingMessage() {
   let proceed = () => {}
   const stalled = new Promise<void>((resolve) => (proceed = resolve))
@@ -115,7 +118,7 @@ test('an encrypted conversation cannot be cancelled', async () => {
 test('after a refusal that nobody waits for, messages fail until the user cancels', async () => {
   const peer = peerOf(anna)
   await anna.close()
-  // The page was closed right after the request.
+  // Store only the request, as if the page had been closed right after the user made it.
   await new Store(storage).requestEncryption(node.log.id, peer)
   let back = await open(storage)
   await eventually(async () => (await view(back)).conversation.encryptionRefused).toMatchObject(

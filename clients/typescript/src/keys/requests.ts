@@ -12,7 +12,10 @@ export type KeyRequest =
   /** Fetch a user's key packages. With `needsIdentity`, also ask the key backup for their identity. */
   | { kind: 'devices'; user: string; needsIdentity: boolean }
 
-/** A key package with the device that published it, which may differ from the one it names. */
+/**
+ * A key package together with the device that published it. That device may differ from the device
+ * that the package itself names.
+ */
 export interface PublishedPackage {
   user: string
   device: string
@@ -23,7 +26,10 @@ export interface DeviceListing {
   kind: 'devices'
   user: string
   packages: PublishedPackage[]
-  /** When the key backup was found to lack the user's identity, by the wall clock. */
+  /**
+   * The wall-clock time at which the key backup was checked and found to have no identity for this
+   * user.
+   */
   noBackupAt?: number | undefined
 }
 
@@ -32,8 +38,11 @@ export type KeyResponse =
   /** The conversation has no keys, or is not visible to this user. */
   | { kind: 'notEncrypted' }
   /**
-   * The conversation is encrypted; `groupInfo` allows an external join. With `isHandshakeHidden`, this user
-   * will never be sent the handshake that started the epoch.
+   * The conversation is encrypted, and `groupInfo` lets the device join with an MLS external
+   * commit.
+   *
+   * If `isHandshakeHidden` is set, this user will never be sent the handshake that started the
+   * epoch.
    */
   | { kind: 'encrypted'; epoch: number; groupInfo: Uint8Array; isHandshakeHidden?: boolean }
   | { kind: 'roster'; members: string[]; packages: PublishedPackage[] }

@@ -1,8 +1,9 @@
-// What the store keeps for end-to-end encryption.
+// Stores the state of end-to-end encryption.
 //
-// The table `secrets` belongs to the encryption module, and only the leader tab reads it. The module
-// also reports what the user must see: who is verified, and what pauses a conversation. That is copied
-// to ordinary rows in the same transaction, so that every tab can show it without loading the module.
+// The table `secrets` belongs to the encryption module, and only the leader tab reads it. The
+// module also reports what the user must see: who is verified, and why a conversation is paused.
+// These reports are copied to ordinary rows in the same transaction, so that every tab can show
+// them without loading the module.
 
 import { localProblem, type Problem } from '../errors.js'
 import type { ConversationId, Peer } from '../ids.js'
@@ -13,13 +14,21 @@ import { lowerBoundary } from './boundary.js'
 import type { ConversationStatus, Secret, SecretChange, TrustSummary } from './module-types.js'
 import type { OldKeys } from './version-0.2.js'
 
-/** The names that record a message as shown begin with this, and are not loaded with the others. */
+/**
+ * The name prefix of the secrets that mark a message as shown. Unlike a conversation's other
+ * secrets, these are not loaded into the module.
+ */
 const SHOWN_PREFIX = 'ff'
 
-/** What is known about a conversation's encryption. Without a row, nothing is. */
+/**
+ * What is known about a conversation's encryption. If a conversation has no row, nothing is known.
+ */
 export interface ConversationKeys {
   id: ConversationId
-  /** `plaintext`: the cluster has said that it is not encrypted. For the others, see `ConversationStatus`. */
+  /**
+   * `plaintext` means that the cluster has said that the conversation is not encrypted. For the
+   * other states, see `ConversationStatus`.
+   */
   state: 'plaintext' | 'requested' | 'outside' | 'joined'
   /** The sequence number of the earliest handshake or encrypted message seen, or 0. */
   encryptedFrom: number
@@ -28,33 +37,45 @@ export interface ConversationKeys {
   isRewritten?: boolean
 }
 
-/** A verified contact or the own user. Each approved device is its id, a slash and its key. */
+/**
+ * A verified contact, or this device's own user. Each approved device is written as its id, a slash
+ * and its key.
+ */
 export interface Contact {
   user: string
   isOwn: boolean
-  /** Of the own user: they have verified someone, so their own devices need approval too. */
+  /**
+   * Whether this device's own user has verified any contact. If so, the user's own devices need
+   * approval too. Only set in the row of that user.
+   */
   hasVerifiedContacts?: boolean
   approved: string[]
 }
 
-/** The user's request to turn encryption on, or to withdraw that, until the module has it. */
+/**
+ * The user's request to turn encryption on, or the cancellation of such a request. It is stored
+ * until the module has received it.
+ */
 export interface EncryptionRequest {
   id: ConversationId
   peer: Peer
   isCancelled?: boolean
-  /** Tells it from a later request for the same conversation. */
+  /** Distinguishes this request from a later one for the same conversation. */
   attempt?: string
 }
 
-/** All that one batch of the engine has changed. */
+/** Everything about encryption that one batch of the engine has changed. */
 export interface KeysUpdate {
   secrets: SecretChange[]
   rows: ConversationKeys[]
   statuses: ConversationStatus[]
   trust?: TrustSummary | undefined
-  /** The requests that the module has taken over. */
+  /**
+   * The encryption requests that the module has received, and that can therefore be removed from
+   * the store.
+   */
   handled: EncryptionRequest[]
-  /** The module has taken over the keys of version 0.2. */
+  /** Whether the module has imported the keys that version 0.2 stored. */
   isImported: boolean
 }
 
@@ -66,9 +87,11 @@ export function secretKey({ conversation, name }: Omit<Secret, 'value'>): string
 const CHECK = { unchecked: 0, approved: 1, unapproved: 2 }
 
 /**
- * Sets `unapprovedDevice` of a message and of its reactions by what is known now. A device can turn out
- * to be approved after its message has arrived, and its user can be verified later
- * (`Keyring::recheck_signer` in clients/e2ee).
+ * Updates the `unapprovedDevice` flag of a message and of its reactions, according to what is known
+ * now about the sending devices.
+ *
+ * The flag can change after a message has arrived: the sending device can turn out to be approved,
+ * and its user can be verified later (`Keyring::recheck_signer` in clients/e2ee).
  */
 export async function withSignerMark(
   message: Message,
@@ -127,14 +150,21 @@ export class KeyStore {
     return this.run('read', (tx) => Promise.all(ids.map(tx.keys.get)))
   }
 
-  /** Call this after `Store.outbox`, so that it covers every message queued after a request. */
+  /**
+   * Returns the pending encryption requests. Call this after `Store.outbox`. Then the result
+   * includes every request that was made before any of the messages read from the outbox was
+   * queued.
+   */
   async requests(): Promise<EncryptionRequest[]> {
     return (await this.run('read', (tx) => tx.meta.get('encryptionRequests'))) ?? []
   }
 
   /**
-   * Returns up to `count` encrypted conversations below the id `before`, in descending order. Unless
-   * `all` is set, it leaves out those that have their keys, no verified member and no warning.
+   * Returns up to `count` encrypted conversations whose ids are below `before`, in descending
+   * order.
+   *
+   * Unless `all` is set, a conversation is left out if this device has its keys and it has neither
+   * a verified member nor a warning.
    */
   toReview(before: ConversationId, count: number, all: boolean): Promise<ConversationId[]> {
     return this.run('read', async (tx) => {
@@ -147,7 +177,7 @@ export class KeyStore {
         for (const { id, state, members } of rows.toReversed()) {
           if (state === 'plaintext' || found.length >= count) continue
           const isDue = all || state !== 'joined' || members.some(isAffected)
-          // A warning outlasts the membership of the user whom it is about.
+          // A warning about a user remains even after that user has left the conversation.
           if (isDue || (await tx.conversations.get(id))?.unapprovedDevices) found.push(id)
         }
         if (rows.length < CHUNK_ROWS) break
@@ -182,13 +212,16 @@ export async function applyKeys(tx: Tables, me: string, update: KeysUpdate): Pro
   for (const { value, ...name } of update.secrets)
     await (value ? tx.secrets.put({ ...name, value }) : tx.secrets.delete(secretKey(name)))
   for (const row of update.rows) {
-    // The engine's copy does not know what the history, the list or the key backup have shown.
+    // The stored boundary (the seq at which encryption begins) may be lower than that in the
+    // engine's copy of the row. A history page, the conversation list or the key backup may have
+    // lowered it since the copy was read. Keep the lower value.
     const stored = await lowerBoundary(tx, row.id, row.encryptedFrom)
     await tx.keys.put({ ...row, encryptedFrom: stored?.encryptedFrom ?? 0 })
   }
   const encrypted = update.rows.filter(({ state }) => state === 'outside' || state === 'joined')
   if (encrypted.length > 0) await tx.meta.put('hasEncrypted', true)
-  // The module's status says the same, but a runtime or a page's policy may never let the module run.
+  // Mark these conversations as encrypted now. A status report from the module would do so too, but
+  // the module may never run, because the runtime or the page's policy may not allow it.
   for (const { id } of encrypted) {
     const row = await tx.conversations.get(id)
     if (row && !row.encrypted) await tx.conversations.put({ ...row, encrypted: true })
@@ -207,7 +240,12 @@ export async function applyKeys(tx: Tables, me: string, update: KeysUpdate): Pro
   }
 }
 
-/** `isOvertaken`: the user has repeated or cancelled the request since, so its outcome is out of date. */
+/**
+ * Returns a conversation's row with the module's status applied.
+ *
+ * `isOvertaken` means that the user has repeated or cancelled the request for encryption in the
+ * meantime, so the outcome that the status reports for that request is out of date.
+ */
 function withStatus(
   row: Conversation,
   { state, hasGivenUp, refusal, pausedBy, warnings }: ConversationStatus,

@@ -68,7 +68,8 @@ test('the module reads a key backup and a cross-signed key package of version 0.
     expect(await call('mergeIdentities', keys, entries.slice(0, 2))).toEqual([])
     const [message] = await call('decryptMessages', keys, entries.slice(2))
     expect([message?.sender, decodeBody(message!.body).text]).toEqual(['ben', 'helo'])
-    // The number depends on Anna's identity from the backup, and on Ben's from the key package.
+    // The safety number depends on Anna's identity, which comes from the backup, and on Ben's
+    // identity, which comes from his key package.
     const ben = { kind: 'devices' as const, user: 'ben', packages: [vectors.keyPackage] }
     expect(await call('safetyNumber', ben)).toBe(vectors.safetyNumber)
   })

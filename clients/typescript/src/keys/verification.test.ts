@@ -23,7 +23,10 @@ import { Store } from '../store.js'
 import type { ServerFrame } from '../wire.js'
 
 const VERIFIED = { state: 'verified', verified: true, pausedBy: undefined, warnings: undefined }
-/** What Anna shows while a warning about a device that has left is not dismissed. */
+/**
+ * Returns the state that Anna's client shows when it warns about a device that has since left. The
+ * state lasts until she dismisses the warning.
+ */
 const warnedOf = (user: string) => ({
   state: user === 'ben' ? 'unapproved' : 'verified',
   verified: false,
@@ -46,7 +49,7 @@ async function shown(client: Client) {
   return { state, verified, pausedBy, warnings: unapprovedDevices?.map(({ user }) => user) }
 }
 
-/** Each enters the number that the other shows. */
+/** Each client enters the safety number that the other one shows. */
 async function compare(a: Client, b: Client): Promise<void> {
   await a.encryption.verify(peerOf(a), (await numberOf(b))!, b.userId)
   await b.encryption.verify(peerOf(b), (await numberOf(a))!, a.userId)
@@ -59,7 +62,10 @@ async function startVerified(members?: string[], storage = memoryStorage()) {
   return { anna, ben }
 }
 
-/** Has a device that nobody has approved join and write. Returns its entries, which nobody has received yet. */
+/**
+ * Makes an unapproved device of `user` join the conversation and send a message. Returns the log
+ * entries that the device wrote, which no client has received yet.
+ */
 async function joinUnsigned(user: string): Promise<Message[]> {
   const before = node.log.messages.length
   const device = new TestDevice(node.log, user, FORGED_DEVICE)
@@ -221,7 +227,10 @@ test('identity, verifications and warnings outlast a new sign-in', async () => {
 })
 
 describe('a message of an unapproved device', () => {
-  /** Returns the texts that the timeline marks, and whether the list's preview is marked. */
+  /**
+   * Returns the texts that the timeline marks as coming from an unapproved device, and whether the
+   * preview in the conversation list has that mark.
+   */
   async function marked(client: Client) {
     const { messages } = await view(client)
     const { conversations } = await client.conversations.load()
@@ -280,7 +289,7 @@ describe('a message of an unapproved device', () => {
     const expected = { texts: ['edited', 'doubtful'], preview: true }
     await eventually(() => marked(anna)).toEqual(expected)
     expect(await anna.keyBackup.wouldLoseHistory()).toBe(false)
-    // The device leaves no trace but its messages.
+    // Close the device and delete its key package, so that only its messages remain.
     await phone.close()
     node.log.packages.delete(`ben/${THIRD_DEVICE}`)
     const laptop = await signIn('anna')
@@ -370,7 +379,7 @@ describe('a node that lies', () => {
         deleted: false,
       })
     }
-    // Another chain makes the client discard the history and its keys.
+    // A different hash chain makes the client discard the history and its keys.
     await lie(anna, { type: 'deliver', messages: [{ ...handshake, chain: 'bb' }] })
     expect(await shown(anna)).toMatchObject({ verified: false, warnings: ['anna'] })
   })
@@ -385,7 +394,8 @@ describe('a node that lies', () => {
     })
     node.log.members.push('eve')
     const eve = new TestDevice(node.log, 'eve', FORGED_DEVICE)
-    // Her SDK would not send the handshake, because the conversation's id does not derive from her name.
+    // Eve's SDK would not send the handshake, because the conversation's id does not derive from
+    // her name. So the test captures the handshake and appends it to the log itself.
     const finish = vi.spyOn(Keyring.prototype, 'finish')
     await eve.list()
     await runUntilIdle(eve)

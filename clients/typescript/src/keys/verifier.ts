@@ -1,5 +1,7 @@
-// `client.identity`, and the comparison of safety numbers. The calls work in any tab. It fetches the key
-// packages, and the leader tab's encryption module decides what they mean.
+// Implements `client.identity` and the comparison of safety numbers.
+//
+// The calls work in any tab. The calling tab fetches the key packages, and the leader tab's
+// encryption module evaluates them.
 
 import { CLOSED, localProblem, SynodError } from '../errors.js'
 import { LiveQuery, type ChangeSource } from '../observable.js'
@@ -64,7 +66,10 @@ export class Verifier {
     await this.host.call('verify', await this.#contactDevices(user), compared, Date.now())
   }
 
-  /** Also refreshes this user's devices, since only an approved one may compare numbers. */
+  /**
+   * Fetches a contact's devices. It also refreshes this user's own devices, because only an
+   * approved device may compare safety numbers.
+   */
   async #contactDevices(user: string): Promise<DeviceListing> {
     requireEncryptionSupport()
     this.host.requireUser()
@@ -88,7 +93,10 @@ export class Verifier {
     return { ...(await this.host.store.identity()), loading: false }
   }
 
-  /** Waits until the cluster has the key package that carries a change, and then lists it. */
+  /**
+   * Waits until the cluster has this device's newest key package, which is how a change is
+   * published. Then refreshes the list of this user's devices.
+   */
   async #waitUntilPublished(): Promise<void> {
     const deadline = Date.now() + PUBLISH_TIMEOUT_MS
     while (!(await this.host.call('isPublished'))) {
@@ -102,7 +110,8 @@ export class Verifier {
     for (let delay = 0; ; delay = APPROVAL_POLL_MS) {
       signal?.throwIfAborted()
       await this.#sleep(delay)
-      // Where encryption is forbidden, nothing else loads the module that creates the identity.
+      // Load the encryption module, which creates the user's identity. If the cluster forbids
+      // encryption, nothing else would load the module.
       await this.host.call('start').catch(ignoreRetryable)
       if ((await this.#refresh().catch(ignoreRetryable))?.state === 'approved') return
     }

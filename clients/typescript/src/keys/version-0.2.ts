@@ -1,8 +1,9 @@
-// Converts the encryption state of a store that version 0.1 or 0.2 has written. Nothing else reads it.
+// Converts the encryption state that version 0.1 or 0.2 wrote to a store. No other code reads that
+// old format.
 //
-// Those versions kept whole MLS groups in the table `keys`, in the format of another library. The groups
-// are dropped, and the device joins them again. All else is gathered in one row, which the encryption
-// module takes over when it first runs (clients/e2ee/src/browser_0_2.rs).
+// Those versions kept whole MLS groups in the table `keys`, in the format of another library. The
+// conversion drops the groups, and the device joins them again. Everything else is gathered in one
+// row, which the encryption module imports when it first runs (clients/e2ee/src/browser_0_2.rs).
 
 import { unqueuePut } from '../backup/queue.js'
 import { fromHex, type ConversationId, type Peer } from '../ids.js'
@@ -74,7 +75,10 @@ interface ListedDevice {
   identity?: { publicKey: string }
 }
 
-/** Must run once, before anything reads the tables `keys` and `contacts` of such a store. */
+/**
+ * Converts a store of version 0.1 or 0.2. This must run once, before anything reads that store's
+ * `keys` and `contacts` tables.
+ */
 export async function convertOldKeys(tx: Tables, me: string): Promise<void> {
   const old: OldKeys = {
     trust: { signer: undefined, contacts: [], approved: [], warnings: [] },
@@ -83,10 +87,12 @@ export async function convertOldKeys(tx: Tables, me: string): Promise<void> {
   await tx.keys.forEach(ALL_KEYS, (row) => convertGroup(tx, row as StoredGroup, old))
   for (const row of await tx.contacts.getAll())
     await convertContact(tx, row as unknown as StoredContact, me, old.trust)
-  // The module keeps track of the identities that the key backup lacks.
+  // Remove identities from the key backup's upload queue. The module now tracks by itself which
+  // identities the backup lacks.
   for (const { id } of await tx.backupQueue.getAll({ from: 'put ', to: 'put!' }))
     if (!id.startsWith('m/')) await unqueuePut(tx, id)
-  // The module would take these requests for new ones. Most were granted long ago.
+  // Drop the stored encryption requests that have already been granted. Most were granted long ago,
+  // and the module would mistake them for new requests.
   const granted = new Set(old.conversations.map(([id]) => id))
   const requests = (await tx.meta.get('encryptionRequests')) ?? []
   await Promise.all([

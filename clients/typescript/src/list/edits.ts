@@ -1,9 +1,10 @@
-// The user's edits of their own entries in the conversation list, such as archiving a conversation or
-// marking it as unread.
+// The user's edits of their own entries in the conversation list, such as archiving a conversation
+// or marking it as unread.
 //
-// An edit is applied to the stored conversation at once, and waits in the table `meta` until the leader
-// tab has sent it (see sync.ts), so it also works offline. While it waits, it is applied again to every
-// entry that is fetched. Each request sets a value, so repeating one after a lost response does no harm.
+// An edit is applied to the stored conversation at once, so it also works offline. It then waits in
+// the table `meta` until the leader tab has sent it (see sync.ts). While an edit waits, it is
+// applied again whenever the entry is fetched from the cluster. Each request sets an absolute
+// value, so repeating a request after a lost response does no harm.
 
 import type { Problem } from '../errors.js'
 import type { ConversationId } from '../ids.js'
@@ -29,7 +30,8 @@ export function toRequest(edit: EntryEdit): [string, string, object?] {
   if (edit.kind !== 'notifications')
     return [edit.value ? 'PUT' : 'DELETE', `${path}/${FLAG_PATHS[edit.kind]}`]
   if (edit.value === 'mentions') return ['PUT', `${path}/notifications`, { level: edit.value }]
-  // A node of version 0.2 knows these two levels only as muting.
+  // Use the mute route for the two other notification levels, because a node of version 0.2
+  // supports them only as muted and unmuted.
   return [edit.value === 'none' ? 'PUT' : 'DELETE', `${path}/mute`]
 }
 
@@ -72,7 +74,10 @@ export async function completeEdit(tx: Tables, id: string, problem?: Problem): P
   tx.updates.push({ type: 'settled', event: { id, problem, isOperation: true } })
 }
 
-/** Deletes the messages up to `seq` from this device and from the key backup, and the notices of changes to the group among them. */
+/**
+ * Deletes the messages up to `seq` from this device and from the key backup. Also deletes the
+ * notices of group changes that appear between those messages.
+ */
 export async function deleteUpTo(tx: Tables, id: ConversationId, seq: number): Promise<void> {
   await expireBefore(tx, id, seq + 1)
   await tx.changes.forEach(between(id, 0, Infinity), async ({ after, number }) => {

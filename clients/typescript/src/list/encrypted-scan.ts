@@ -1,20 +1,21 @@
-// Lists the encrypted conversations, once for each device.
+// Scans the conversation list for encrypted conversations, so that a new device can join them. Each
+// device does this once.
 //
-// A sender encrypts for the devices that have joined, so a new device must join even those that it
-// never shows. The scan is slow on purpose: each join is a handshake that all members process.
-// Its position is stored, and a reload continues from there.
+// A sender encrypts only for the devices that have joined, so a new device must join even the
+// conversations that it never shows. The scan is slow on purpose, because each join is a handshake
+// that all members process. The scan's position is stored, so it continues after a reload.
 
 import { SynodError } from '../errors.js'
 import type { Conversation } from '../records.js'
 import type { RestClient } from '../rest.js'
 import type { Store } from '../store.js'
 
-/** Leaves the first screen and the backlog alone. */
+/** Delays the scan, so that it does not compete with loading the first screen and the backlog. */
 const START_DELAY_MS = 5_000
 const STEP_INTERVAL_MS = 1_000
 const RETRY_DELAY_MS = 30_000
 const JOINS_PER_STEP = 4
-/** The cluster's limit. */
+/** The largest page size that the cluster allows. */
 const PAGE_SIZE = 100
 
 export interface ScanListener {
@@ -24,7 +25,10 @@ export interface ScanListener {
 }
 
 export class EncryptedScan {
-  /** The entries of the current page that have yet to be joined, and the position after it. */
+  /**
+   * The entries of the current page that have yet to be joined, and the list position of the next
+   * page.
+   */
   #page: { entries: Conversation[]; next: string | null } | undefined
   #timer: ReturnType<typeof setTimeout> | undefined
   #isStarted = false
@@ -37,7 +41,10 @@ export class EncryptedScan {
     private readonly listener: ScanListener,
   ) {}
 
-  /** Call it once the first page is stored. Further calls have no effect. */
+  /**
+   * Starts the scan. Call this once the first page of the list is stored. Further calls have no
+   * effect.
+   */
   start(): void {
     if (!this.#isStarted) this.#schedule(START_DELAY_MS)
     this.#isStarted = true
@@ -57,12 +64,13 @@ export class EncryptedScan {
     }, delay)
   }
 
-  /** Returns the delay before the next step. */
+  /** Runs one step of the scan, and returns the delay before the next step. */
   async #step(): Promise<number> {
     let after = await this.store.encryptedScan()
     if (after === null) return Infinity
     if (!this.listener.isIdle()) return STEP_INTERVAL_MS
-    // The keys have stored the joins of the previous step by now, and resume them after a reload.
+    // If the page is finished, store the position of the next one. That is safe now, because `Keys`
+    // has stored the joins of the previous step and would resume them after a reload.
     if (this.#page?.entries.length === 0) {
       after = this.#page.next
       await this.#save(after)
@@ -85,7 +93,8 @@ export class EncryptedScan {
       if (!isIncomplete) return { entries: encrypted, next }
       throw new Error('a shard is unavailable, so the page is fetched again')
     } catch (error) {
-      // Another version of the cluster may not accept the stored position.
+      // Restart from the top if the cluster rejects the stored position, as a different version of
+      // the cluster may do.
       if (error instanceof SynodError && error.status === 400) await this.#save('')
       throw error
     }

@@ -1,5 +1,5 @@
-// Fetches entries of the conversation list in the calling tab, for calls that wait for them. Everything
-// else asks the leader tab (see sync.ts).
+// Fetches entries of the conversation list directly in the calling tab, for API calls that must
+// wait for an entry. All other fetches of the list go through the leader tab (see sync.ts).
 
 import type { ConversationId } from '../ids.js'
 import type { Conversation } from '../records.js'
@@ -22,7 +22,10 @@ export class EntryFetcher {
     },
   ) {}
 
-  /** Like `refetch`, but shares a request that is in flight. */
+  /**
+   * Like `refetch`, but if a request for this entry is already in flight, waits for that request
+   * instead of sending another.
+   */
   fetch(id: ConversationId): Promise<boolean> {
     const fetching =
       this.#inFlight.get(id) ?? this.refetch(id).finally(() => this.#inFlight.delete(id))
@@ -30,12 +33,16 @@ export class EntryFetcher {
     return fetching
   }
 
-  /** Fetches and stores an entry of the list, for a call that waits for it. Returns whether there is one. */
+  /**
+   * Fetches an entry of the list and stores it. Returns whether the cluster has an entry for the
+   * conversation.
+   */
   async refetch(id: ConversationId): Promise<boolean> {
     const me = this.context.requireUser()
     const response = await this.context.rest.conversation(id, me)
     if (response) await this.merge(me, response)
-    // The leader decides whether an absent conversation is gone, since it knows of joins that the list lags behind.
+    // The cluster has no entry. Let the leader tab decide whether that means that the conversation
+    // is gone, because that tab knows of recent joins that the cluster's list does not show yet.
     else this.context.tabs.request({ kind: 'list', request: { kind: 'entry', id } })
     return response !== undefined
   }

@@ -1,5 +1,5 @@
-// The keys of the table `listIndex`, which finds conversations without reading all of them. Every
-// write of a conversation updates it (see tables.ts).
+// Builds the keys of the table `listIndex`, an index that finds conversations without reading all
+// of them. Every write of a conversation updates the index (see tables.ts).
 
 import { toHex, type ConversationId } from '../ids.js'
 import type { Conversation } from '../records.js'
@@ -19,7 +19,7 @@ const withPrefix = (prefix: string, from = ''): KeyRange => ({
   to: `${prefix}/~`,
 })
 
-/** A tag may contain any character, so its keys have it in hexadecimal. */
+/** A tag may contain any character, so it is encoded in hexadecimal in index keys. */
 const tagPrefix = (tag: string | undefined) =>
   tag === undefined ? '' : `tag/${toHex(new TextEncoder().encode(tag))}/`
 
@@ -28,7 +28,10 @@ export const EXPIRING = withPrefix('expiring')
 /** The conversations whose read cursor is ahead of the cluster's. */
 export const UNCONFIRMED = withPrefix('unconfirmed')
 
-/** The conversations whose unread mentions only this device can count for the unread total. */
+/**
+ * The encrypted conversations with unread mentions. The cluster cannot see those mentions, so this
+ * device has to count them for the unread total.
+ */
 export const ENCRYPTED_MENTIONS = withPrefix('mentioned')
 
 /** @internal Whether the user has begun a message in the conversation. */
@@ -37,9 +40,12 @@ export function hasDraft({ draft, draftFiles }: Conversation): boolean {
 }
 
 /**
- * Returns the keys of a conversation. Each combination of the filter's fields has its own range, in
- * the order of activity, so that a message moves one key however many filters match. Each tag has such
- * ranges too, and adds one key.
+ * Returns the index keys of a conversation.
+ *
+ * Each combination of values of the filter fields has its own key range, ordered by activity, and a
+ * conversation is in only one of these ranges. A new message therefore moves only one key, however
+ * many filters match the conversation. Each tag has its own set of such ranges, so a conversation
+ * has one more key for each of its tags.
  */
 export function indexKeys(row: Conversation | undefined): string[] {
   if (!row || row.left) return []
@@ -71,7 +77,10 @@ export function filterRanges(filter: ConversationFilter, since: number): KeyRang
   return combinations.map((flags) => withPrefix(flags, padded(since)))
 }
 
-/** Returns the filter as the query of a request, which also names its cursor. */
+/**
+ * Returns the filter as the query string of a request. The same string is the key of the filter's
+ * cursor.
+ */
 export function filterQuery(filter: ConversationFilter): string {
   const query = new URLSearchParams()
   for (const field of [...FILTER_FIELDS, 'tag'] as const)

@@ -12,7 +12,10 @@ import type { ClientOptions, Loadable } from '../types.js'
 import type { ClientFrame, ServerFrame } from '../wire.js'
 import { EncryptedScan } from './encrypted-scan.js'
 
-/** A group, whose number is its age in seconds at the start. */
+/**
+ * A group's entry in the fake node's list. Each group has a number, which is also its age in
+ * seconds when the test starts.
+ */
 interface Entry {
   conversationId: string
   groupId: string
@@ -24,7 +27,7 @@ interface Entry {
   pinned?: boolean
   archived?: boolean
   encrypted?: boolean
-  /** The list's version at its last change. */
+  /** The version that the list had when this entry last changed. */
   version: number
 }
 
@@ -299,7 +302,8 @@ const confirmations = () =>
 
 beforeEach(() => {
   vi.useFakeTimers({ now: START + 3_600_000 })
-  // WebCrypto works in real time. Without it the client has no keys, and otherwise works normally.
+  // Remove WebCrypto, because it runs in real time instead of virtual time. Without it the client
+  // has no encryption keys, but otherwise works normally.
   vi.stubGlobal('crypto', undefined)
   vi.stubGlobal('fetch', (url: string, init: RequestInit) => node.fetch(url, init))
   vi.spyOn(connection, 'connect').mockImplementation(async () => node.accept())

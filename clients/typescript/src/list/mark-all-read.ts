@@ -4,11 +4,14 @@ import { SynodError } from '../errors.js'
 import type { Conversation } from '../records.js'
 import type { RestClient } from '../rest.js'
 
-/** Each confirmation is a replicated write, so they go a few at a time, with a pause in between. */
+/**
+ * The number of confirmations that are sent before each pause. They are sent a few at a time
+ * because each one is a replicated write.
+ */
 const BATCH_SIZE = 10
 const PAUSE_MS = 100
 const PAGE_SIZE = 100
-/** Refusals of a conversation that has gone since it was listed. */
+/** The refusal codes which mean that a conversation has disappeared since it was listed. */
 const GONE_CODES = new Set(['no_such_conversation', 'not_a_member'])
 
 export interface ReadMarker {
@@ -16,9 +19,14 @@ export interface ReadMarker {
   readonly rest: Pick<RestClient, 'conversations' | 'call'>
   /** Throws if `me` has signed out, or the client is closed. */
   checkActive(): void
-  /** The cluster has stored that these conversations are read up to their `last`. */
+  /**
+   * Called when the cluster has stored that these conversations are read up to their `last` seq.
+   */
   onConfirmed(entries: Conversation[]): Promise<void>
-  /** Confirms over the connection, which says what was unreadable and waits for what has yet to be decrypted. */
+  /**
+   * Confirms the reads of encrypted conversations over the connection. Such a confirmation has to
+   * report which messages were unreadable, so it waits for any messages that are not decrypted yet.
+   */
   markEncrypted(entries: Conversation[]): Promise<void>
 }
 

@@ -1,20 +1,29 @@
-// What a device knows of the cluster's conversation list.
+// Tracks which parts of the cluster's conversation list this device has stored.
 //
-// It has the list from the top down to a cursor, for each filter that was asked for, and single
-// entries below that. Frames keep them current, and after an absence the changes since a token do.
-// If those are lost or too many, a new generation starts with the first page: what was stored before
-// is fetched again when it is shown. A conversation that is not stored may exist all the same.
+// For each filter that was asked for, the device has the list from the top down to a cursor. It may
+// also have single entries below the cursor. While the device is connected, incoming frames keep
+// the entries current. After being offline, the device uses a stored token to fetch the changes
+// that it missed.
+//
+// If those changes are no longer available, or there are too many, the device loads the list again
+// from the first page. This starts a new generation. Entries that were stored in an older
+// generation are fetched again when they are shown. A conversation that is not stored may still
+// exist.
 
 import type { ConversationId } from '../ids.js'
 import type { Conversation } from '../records.js'
 import type { ConversationFilter } from '../types.js'
 import { filterQuery } from './keys.js'
 
-/** Entries in one request, and rows that a window grows by. */
+/**
+ * The number of entries in one request, which is also the number of rows by which a window grows.
+ */
 export const LIST_PAGE_SIZE = 30
 
 export interface ListCursor {
-  /** The `after` of the next page; null at the end. */
+  /**
+   * The `after` parameter with which to request the next page. It is null at the end of the list.
+   */
   after: string | null
   /** Every matching conversation that was active at this time or later is stored. */
   floor: number
@@ -24,20 +33,31 @@ export interface ListCursor {
 /** Stored in the table `meta`. */
 export interface ListState {
   generation: number
-  /** The `since` of the next request for changes; empty if the list must be loaded again. */
+  /**
+   * The `since` parameter for the next request for changes. It is empty if the list must be loaded
+   * again.
+   */
   token: string
-  /** By `filterQuery`. */
+  /** The cursor of each filter, keyed by `filterQuery`. */
   cursors: Record<string, ListCursor>
   /** Entries that a page lacked because their shard was unavailable. */
   missing: ConversationId[]
-  /** The latest ids that were asked for, and are neither stored nor in the cluster's list. */
+  /**
+   * The most recent ids for which an entry was requested, but that are neither stored nor in the
+   * cluster's list.
+   */
   absent: ConversationId[]
 }
 
 const START: ListCursor = { after: '', floor: Number.MAX_SAFE_INTEGER, pages: 0 }
 const END: ListCursor = { after: null, floor: 0, pages: 0 }
 
-/** Returns the state of a store that has none. Version 0.1 stored the whole list, which is shown until the first page arrives. */
+/**
+ * Returns the initial list state for a store that has no such state yet.
+ *
+ * `hasWholeList` is for a store of version 0.1, which held the whole list. That list is shown until
+ * the first page arrives.
+ */
 export function initialState(hasWholeList: boolean): ListState {
   return {
     generation: 0,
@@ -53,14 +73,20 @@ export function isLoaded({ cursors }: ListState): boolean {
   return '' in cursors
 }
 
-/** Returns the cursor of a filter. What the unfiltered list covers is covered for every filter. */
+/**
+ * Returns the cursor of a filter. The part of the list that is stored without a filter counts as
+ * stored for every filter.
+ */
 export function cursorOf({ cursors }: ListState, filter: ConversationFilter): ListCursor {
   const all = cursors[''] ?? START
   const own = cursors[filterQuery(filter)] ?? START
   return all.after === null ? all : { ...own, floor: Math.min(own.floor, all.floor) }
 }
 
-/** Whether fetching a conversation's entry would tell nothing new. */
+/**
+ * Whether the device's knowledge of a conversation's entry is up to date, so that fetching the
+ * entry is unnecessary.
+ */
 export function isCurrent(
   list: ListState,
   id: ConversationId,
@@ -70,7 +96,10 @@ export function isCurrent(
   return list.absent.includes(id) || (list.generation > 0 && cursorOf(list, {}).after === null)
 }
 
-/** Whether the device knows where a conversation ends and what the user has read, as of some time. */
+/**
+ * Whether the device knows where a conversation ends and how far the user has read it, even if that
+ * knowledge is out of date.
+ */
 export function isKnown(
   list: ListState,
   id: ConversationId,

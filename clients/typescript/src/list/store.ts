@@ -16,9 +16,12 @@ const LIST_LAG_MS = 60_000
 /** The most ids in `missing` and in `absent`. */
 const IDS_MAX = 100
 
-/** What a response says besides its entries. */
+/** The information in a list response other than its entries. */
 export interface ListContext {
-  /** The entries are the next page of this filter. The page with `isFirst` starts a generation. */
+  /**
+   * Set if the entries are the next page for `filter`. A page with `isFirst` starts a new
+   * generation of the list.
+   */
   page?: { filter: ConversationFilter; next: string | null; isFirst?: boolean }
   token?: string
   removed?: ConversationId[]
@@ -38,7 +41,10 @@ export async function readState(tx: Tables): Promise<ListState> {
   return (await tx.meta.get('list')) ?? initialState((await tx.meta.get('listSynced')) ?? false)
 }
 
-/** Returns the conversations with the `limit` highest keys of each range, and of those the `limit` most recently active. */
+/**
+ * Reads the `limit` highest index keys of each range. Of the conversations that those keys point
+ * to, returns the `limit` most recently active.
+ */
 export async function readIndexed(
   tx: Tables,
   ranges: KeyRange[],
@@ -99,7 +105,7 @@ function advanceState(
     ...list,
     cursors,
     missing: missing.slice(0, IDS_MAX),
-    // A list that has forgotten what it lacks must be loaded again.
+    // If some missing ids had to be dropped, clear the token, so that the list is loaded again.
     token: missing.length > IDS_MAX ? '' : (token ?? list.token),
   }
 }
@@ -113,8 +119,9 @@ async function mergeEntry(
   const { id } = listed
   const [checked] = await applyBoundaries(tx, listed.lastMessage ? [listed.lastMessage] : [])
   const old = await tx.conversations.get(id)
-  // An encrypted conversation ends with its first handshake or a later message. So only a node can have
-  // written a last message in plaintext, whatever sequence number it claims.
+  // Detect a forged preview. The last message of an encrypted conversation is its first handshake
+  // or a later message, so it cannot be plaintext. If the listed last message is plaintext anyway,
+  // a node must have written it, whatever sequence number it claims.
   const isForged =
     checked &&
     !checked.encryption &&
@@ -122,7 +129,9 @@ async function mergeEntry(
     (listed.encrypted || old?.encrypted || old?.encryptionRequested)
   const isCleared = checked && checked.seq <= (old?.clearedUpTo ?? 0)
   const preview = isForged || isCleared ? undefined : checked
-  // Applied changes, and those that a channel skips, are not sent again to correct an outdated copy.
+  // If the list's copy of the last message may be outdated, use it only as a preview and do not
+  // store it as a message. A stored copy would never be corrected: the node does not resend changes
+  // that the device has already applied, or that were skipped in a channel.
   const lacksChanges = listed.changes < (old?.changes ?? 0)
   const mayBeStale = listed.kind === 'channel' || lacksChanges
   let lastMessage = preview && !mayBeStale ? await putMessage(tx, preview) : preview
@@ -148,7 +157,10 @@ async function mergeEntry(
   return { listed, row, wasCurrent }
 }
 
-/** A group without an entry is left, unless it is too recent to have one. */
+/**
+ * Handles a conversation that has no entry in the cluster's list. A group is then marked as left,
+ * unless it is so recent that the list may not show it yet.
+ */
 async function mergeAbsent(
   tx: Tables,
   list: ListState,

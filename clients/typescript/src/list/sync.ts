@@ -1,8 +1,9 @@
-// Fetches the parts of the conversation list that are needed, in the leader tab. See state.ts for
-// what the device knows of the list.
+// Fetches the parts of the conversation list that are needed. It runs in the leader tab. See
+// state.ts for what the device knows of the list.
 //
-// Requests wait in one bounded queue, in which equal ones are merged. Only entries of different
-// conversations are fetched at the same time, so an older response never overwrites a newer one.
+// Requests wait in one bounded queue, which merges equal requests. They run concurrently only if
+// they fetch the entries of different conversations, so an older response never overwrites a newer
+// one.
 
 import { SynodError } from '../errors.js'
 import { ExpiryTimer } from '../expiry.js'
@@ -16,7 +17,10 @@ import { filterQuery } from './keys.js'
 import { cursorOf, isCurrent, isLoaded, LIST_PAGE_SIZE, type ListState } from './state.js'
 import type { ListContext, MergedEntry } from './store.js'
 
-/** What a view lacks. It repeats the request whenever it reads the store, until it has that. */
+/**
+ * A request for data that a view lacks. The view repeats the request whenever it reads the store,
+ * until the data is there.
+ */
 export type ListRequest =
   | { kind: 'entry'; id: ConversationId }
   /** `page` is the number of pages that the view has seen. */
@@ -28,8 +32,12 @@ export type ListRequest =
   | { kind: 'merged'; entries: MergedEntry[] }
 
 /**
- * `shown`: fetched unless it is current by then. `changed`: fetched in any case. `joined`: also fetched
- * again while it is absent, since the list lags behind a join.
+ * The reasons to fetch an entry:
+ *
+ * - `shown`: the entry is fetched unless it has become current in the meantime.
+ * - `changed`: the entry is always fetched.
+ * - `joined`: the entry is always fetched, and fetched again while it is absent, because the list
+ *   lags behind a join.
  */
 const REASONS = ['shown', 'changed', 'joined'] as const
 type Reason = (typeof REASONS)[number]
@@ -45,23 +53,37 @@ interface Task {
   work: Work
   attempts: number
   notBefore: number
-  /** The list's changes were asked for in its place, and did not have it. */
+  /**
+   * Set if the list's changes were already fetched in place of this entry, and did not include it.
+   * The entry must then be fetched on its own.
+   */
   isCovered?: boolean
 }
 
 const PRIORITIES: Work['kind'][] = ['edits', 'changes', 'entry', 'page', 'unread', 'role']
 const TASKS_MAX = 200
-/** Entries, or roles, that are fetched at the same time. */
+/** The most requests for entries, or for roles, that run at the same time. */
 const REQUESTS_MAX = 4
-/** If more entries than this have changed, one request for the list's changes replaces theirs. */
+/**
+ * If more entries than this have changed, one request for the list's changes replaces the requests
+ * for the single entries.
+ */
 const BURST_ENTRIES = 8
-/** The most pages of changes in one absence. Pages can be short. */
+/**
+ * The most pages of changes that are fetched to catch up after being offline. Pages can be short.
+ */
 const CHANGE_PAGES_MAX = 20
 const RETRY_INITIAL_MS = 3_000
 const RETRY_MS_MAX = 30_000
-/** The first delay before an entry that lags behind a join is fetched again. */
+/**
+ * The initial delay before the entry of a newly joined conversation is fetched again, if the
+ * cluster's list does not have it yet.
+ */
 const JOIN_RETRY_MS = 400
-/** Attempts after which a refused request, or the wait for a joined conversation, is given up. */
+/**
+ * After this many attempts, the device stops retrying a refused request, or stops waiting for the
+ * entry of a joined conversation.
+ */
 const ATTEMPTS_MAX = 6
 /** Minimum interval between requests for the unread total. */
 const UNREAD_INTERVAL_MS = 1_000
@@ -70,7 +92,10 @@ export interface ListListener {
   isConnected(): boolean
   onStoreChanged(updates: StoreUpdate[]): void
   onMerged(entries: MergedEntry[]): void
-  /** Resolves when the node has answered every read confirmation of a conversation that is under way. */
+  /**
+   * Resolves when the node has answered all of a conversation's read confirmations that are in
+   * flight.
+   */
   readsAnswered(conversation: ConversationId): Promise<void>
   /** The device has caught up with the list. */
   onSynced(): void
@@ -82,10 +107,16 @@ export class ListSync {
     () => this.store.expiringGroups(),
     () => this.sync(),
   )
-  /** The requests in flight, and the conversations whose entries a frame has overtaken meanwhile. */
+  /**
+   * The requests in flight, and the conversations whose entries a frame has changed since those
+   * requests were sent.
+   */
   #round: { tasks: Task[]; overtaken: Set<ConversationId> } | undefined
   #timer: ReturnType<typeof setTimeout> | undefined
-  /** Views wait for the first connection attempt, since the changes may answer their requests. */
+  /**
+   * False until the first connection attempt. Until then, the requests of views are held back,
+   * because the list changes that are fetched on connecting may make them unnecessary.
+   */
   #isStarted = false
   #isStopped = false
   #isUnreadStale = true
@@ -108,7 +139,10 @@ export class ListSync {
     clearTimeout(this.#timer)
   }
 
-  /** Catches up without waiting for the responses of the previous node. */
+  /**
+   * Catches up with the list on a new connection. Requests that are still in flight to the previous
+   * node are queued again instead of being waited for.
+   */
   onConnected(): void {
     for (const task of this.#round?.tasks ?? [])
       if (!this.#tasks.has(task.key)) this.#tasks.set(task.key, task)
@@ -117,7 +151,11 @@ export class ListSync {
     this.sync()
   }
 
-  /** A network may pass requests but no connection, and a new device has nothing else to show. */
+  /**
+   * Loads the list on a new device even though the connection failed. Some networks allow HTTP
+   * requests but block the WebSocket or WebTransport connection, and a new device has nothing else
+   * to show.
+   */
   async onDialFailed(): Promise<void> {
     const list = await this.store.listState().catch(() => undefined)
     this.#isStarted = true
@@ -140,12 +178,16 @@ export class ListSync {
   }
 
   fetchEntry(id: ConversationId, reason: Reason): void {
-    // The response in flight may predate the reason, so it must not count as the answer.
+    // A response that is already in flight may predate the change or join, so it must not count as
+    // the answer to this request.
     if (reason !== 'shown') this.onEntryChanged(id)
     this.#add({ kind: 'entry', id, reason })
   }
 
-  /** Notes that a frame changed an entry in a way that a response in flight would undo. */
+  /**
+   * Notes that a frame has changed an entry. A response that is already in flight may have the
+   * older state, and storing it would undo the change.
+   */
   onEntryChanged(id: ConversationId): void {
     this.#round?.overtaken.add(id)
   }
@@ -166,7 +208,9 @@ export class ListSync {
     } else if (this.#tasks.size < TASKS_MAX || isEssential(work)) {
       this.#tasks.set(key, { key, work, attempts: 0, notBefore })
     } else if (rankOf(work) > 0) {
-      // The changes have what does not fit. A view repeats its request by itself.
+      // The queue is full, so fetch the list's changes instead, which include this entry. This is
+      // not needed for a request from a view: such a request is simply dropped, because the view
+      // repeats it.
       this.sync()
     }
     this.#schedule(0)
@@ -209,7 +253,8 @@ export class ListSync {
     }
     const ready = due()
     const kind = PRIORITIES.find((kind) => ready.some(({ work }) => work.kind === kind))
-    // The latest request goes first, since it is that of the conversation that was just opened.
+    // Serve the latest request first, because it is for the conversation that the user has just
+    // opened.
     const tasks = ready
       .filter(({ work }) => work.kind === kind)
       .slice(kind === 'page' ? -1 : -REQUESTS_MAX)
@@ -218,7 +263,10 @@ export class ListSync {
     return tasks
   }
 
-  /** Without a connection nothing is retried: the next one catches up. */
+  /**
+   * Handles a failed task. While there is no connection, nothing is retried, because the next
+   * connection catches up anyway.
+   */
   #onFailed(task: Task, error: unknown): void {
     const problem = error instanceof SynodError ? error.problem : undefined
     const isGivenUp =
@@ -267,7 +315,10 @@ export class ListSync {
     }
   }
 
-  /** Sends the queued edits one by one, in order. If one may succeed later, this throws and the rest wait. */
+  /**
+   * Sends the queued edits one by one, in order. If an edit fails with an error that may be
+   * temporary, this throws, and the remaining edits stay in the queue.
+   */
   async #sendEdits(isStale: () => boolean): Promise<void> {
     for (const edit of await this.store.entryEdits()) {
       if (isStale()) return
@@ -280,7 +331,8 @@ export class ListSync {
       )
       const updates = await this.store.completeEdit(edit.id, problem)
       this.#isUnreadStale = true
-      // The fetched entry undoes a refused edit, except that deleted messages do not come back.
+      // If the edit was refused, fetch the entry to undo the edit locally. That does not bring back
+      // any messages that the edit has deleted.
       if (problem) this.fetchEntry(edit.conversation, 'changed')
       this.listener.onStoreChanged(updates)
     }
@@ -291,12 +343,15 @@ export class ListSync {
     await this.rest.call(...toRequest(edit))
   }
 
-  /** Has the cluster store what the user has read, since a confirmation that followed a mark would remove it. */
+  /**
+   * Makes sure that the cluster has stored what the user has read, before the conversation is
+   * marked as unread. A read confirmation that arrived later would remove the mark.
+   */
   async #finishReading(id: ConversationId): Promise<void> {
     await this.listener.readsAnswered(id)
     const row = await this.store.conversation(id)
-    // This is what the user read offline. The confirmation of an encrypted conversation must name what was
-    // unreadable, so that one waits until the user reads there again.
+    // Confirm what the user read while offline. Skip an encrypted conversation: its confirmation
+    // must list the unreadable messages, so it waits until the user reads that conversation again.
     if (row && !row.encrypted && row.read > (row.acknowledgedRead ?? 0))
       await this.rest.call('PUT', `/v1/conversations/${id}/read`, { sequence: row.read })
   }
@@ -321,7 +376,10 @@ export class ListSync {
     this.listener.onSynced()
   }
 
-  /** Returns false if the changes are lost, or if they cost more than fetching the stored pages again. */
+  /**
+   * Fetches and stores the list's changes. Returns false if the cluster no longer has them, or if
+   * fetching them costs more than fetching the stored pages again.
+   */
   async #fetchChanges(list: ListState, isStale: () => boolean): Promise<boolean> {
     let since = list.token
     let budget = LIST_PAGE_SIZE * Math.max(1, cursorOf(list, {}).pages)
@@ -372,7 +430,8 @@ export class ListSync {
   #addMissing(id: ConversationId): void {
     const work = { kind: 'entry', id, reason: 'changed' } as const
     const key = keyOf(work)
-    // The changes would report it as unavailable again, so it is no part of a burst.
+    // Set `isCovered`, so that the request for this entry is never replaced by a request for the
+    // list's changes. The changes would only report the entry as unavailable again.
     if (!this.#tasks.has(key) && this.#tasks.size < TASKS_MAX / 2)
       this.#tasks.set(key, {
         key,
@@ -396,7 +455,10 @@ export class ListSync {
     if (!isStale()) this.listener.onStoreChanged([])
   }
 
-  /** An entry does not say whether this user may post in a channel. */
+  /**
+   * Fetches this user's role in a channel. A separate request is needed because the list entry does
+   * not say whether the user may post.
+   */
   async #fetchRole(id: ConversationId, isStale: () => boolean): Promise<void> {
     const row = await this.store.conversation(id)
     if (!row || !needsRole(row)) return
@@ -407,12 +469,14 @@ export class ListSync {
   }
 }
 
-/** Whether the cluster has answered that it will not do this. */
+/** Whether the error is a definite refusal by the cluster. */
 function isRefusal({ status, problem }: SynodError): boolean {
   return status !== undefined && status !== 401 && !problem.retryable && !problem.unknown
 }
 
-/** Whether nothing would ask for this work again, so that it must not be dropped. */
+/**
+ * Whether this work must never be dropped from the queue, because nothing would request it again.
+ */
 function isEssential({ kind }: Work): boolean {
   return kind === 'changes' || kind === 'edits'
 }

@@ -1,8 +1,9 @@
-// The read confirmations that the node has not answered yet.
+// Tracks the read confirmations that the node has not answered yet.
 //
-// Reading removes a user's mark that a conversation is unread, and a node may hold a confirmation back for
-// 200 ms to store it with others. If a user reads a conversation and marks it at once, the request that
-// marks it must therefore wait for the answer, or the late confirmation would remove the new mark.
+// A user can mark a conversation as unread, and a read confirmation removes that mark. A node may
+// hold a confirmation back for 200 ms to store it with others. So if a user reads a conversation
+// and marks it as unread at once, the late confirmation could remove the new mark. To prevent this,
+// the request that sets the mark waits until the confirmation is answered.
 
 import type { ConversationId } from '../ids.js'
 

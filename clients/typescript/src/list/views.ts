@@ -1,5 +1,5 @@
-// The observable windows on the conversation list, and the unread total: views of the store that ask
-// for what they lack.
+// The observable windows on the conversation list, and the unread total. Both are views that read
+// the store and request any data that it lacks.
 
 import { invalid } from '../errors.js'
 import { LiveQuery } from '../observable.js'
@@ -15,13 +15,22 @@ import type {
 import { FILTER_FIELDS, filterQuery, hasDraft } from './keys.js'
 import { cursorOf, isCurrent, isLoaded, LIST_PAGE_SIZE, type ListState } from './state.js'
 
-/** A window that lacks no more rows than this is not worth a request. */
+/** If a window is short by at most this many rows, no request is made to fill it. */
 const SHORTFALL_MAX = LIST_PAGE_SIZE / 3
-/** Filtered pages can be short. One load fetches up to this many more than its rows would fill. */
+/**
+ * The most extra pages that one load may fetch, beyond the number that it would need if every page
+ * were full. Extra pages are needed because filtered pages can be short.
+ */
 const EXTRA_PAGES_MAX = 4
-/** The most pinned conversations that a window has beyond its end. */
+/**
+ * The most pinned conversations that a window includes even though they are older than the end of
+ * the window.
+ */
 const PINNED_MAX = 100
-/** Windows with different filters share this request. */
+/**
+ * The filter that fetches all pinned conversations. Every window uses it, so windows with different
+ * filters share one request.
+ */
 const ALL_PINNED = { pinned: true }
 
 export function conversationWindow(
@@ -38,7 +47,10 @@ export function conversationWindow(
   let limit = LIST_PAGE_SIZE
   let owner: string | undefined
   let generation = 0
-  /** While a new generation is being fetched, the window still reaches down to here. */
+  /**
+   * The oldest activity time that the window has shown. While the list is being loaded again from
+   * its first page (a new generation), the window still extends back to this time.
+   */
   let shownFloor = Infinity
   /** The pages that were requested since the last `loadMore`. */
   const requested = new Set<string>()

@@ -1,5 +1,8 @@
 // A cache of users' profiles. An observed profile is read from the storage first, and then fetched
-// in the background. The cluster does not announce changes, so profiles are fetched again by age.
+// in the background.
+//
+// The cluster does not announce changes to profiles, so a profile is fetched again once it reaches
+// a certain age.
 
 import { SynodError } from '../errors.js'
 import { isValidId } from '../ids.js'
@@ -7,22 +10,31 @@ import { shareUnchanged } from '../observable.js'
 import type { Observable, User } from '../types.js'
 import { PROFILES_MAX, type ProfileRow, type ProfileStore } from './store.js'
 
-/** The cluster's limit for one request. */
+/** The most users that the cluster accepts in one request. */
 const BATCH_USERS_MAX = 100
-/** Keeps a request's URL within what proxies accept. */
+/**
+ * The most characters of user ids in one request. This keeps the request's URL within the length
+ * that proxies accept.
+ */
 const BATCH_CHARS_MAX = 6_000
-/** The age at which an observed profile is fetched again: always, when an observer starts, and after `expire`. */
+/**
+ * The age at which an observed profile is fetched again. `observed` always applies, `subscribed`
+ * applies when an observer starts, and `expired` applies after a call of `expire`.
+ */
 const MAX_AGE_MS = { observed: 15 * 60_000, subscribed: 60_000, expired: 10_000 }
 /** The delay before a failed profile is requested again. */
 const RETRY_DELAY_MS = 30_000
-/** The pause of all requests after one that failed. */
+/** How long all requests pause after one has failed. */
 const PAUSE_MS = 5_000
 
 export interface ProfileSource {
   readonly store: ProfileStore
   /** The signed-in user; undefined while signed out or closed. */
   me(): string | undefined
-  /** Leaves out the users who do not exist, and if `unavailable` possibly others. */
+  /**
+   * Fetches profiles. The result omits users who do not exist. If `unavailable` is set, it may omit
+   * other users too.
+   */
   fetch(userIds: string[]): Promise<{ users: User[]; unavailable?: boolean }>
   report(error: unknown): void
 }
@@ -41,7 +53,9 @@ interface Entry {
   isPartial: boolean
   /** The application needs the whole profile. */
   wantsWhole: boolean
-  /** Counts updates, so that a slow response does not replace a newer one. */
+  /**
+   * Counts the updates of this entry, so that a slow response does not overwrite a newer profile.
+   */
   revision: number
 }
 
@@ -60,7 +74,10 @@ function dueAt({ fetchedAt, maxAge, retryAt, isPartial, wantsWhole }: Entry): nu
   return Math.max(fetchedAt && fetchedAt + maxAge, retryAt)
 }
 
-/** Returns the first entries whose ids fit in one request, and at least one. */
+/**
+ * Returns as many of the first entries as fit in one request's URL. Always includes at least one
+ * entry.
+ */
 function withinUrlLimit(entries: Entry[]): Entry[] {
   let chars = 0
   return entries.filter(({ userId }, at) => {
@@ -103,14 +120,17 @@ export class ProfileCache {
     this.#schedule(0)
   }
 
-  /** Like `expire`, but a profile that came with the conversation list is fetched at once. */
+  /**
+   * Like `expire`, but if the profile is only the partial one that came with the conversation list,
+   * it is fetched at once.
+   */
   refresh(userId: string): void {
     this.#entry(userId).wantsWhole = true
     this.expire(userId)
     this.#schedule(0)
   }
 
-  /** Records profiles that another request of `me` returned. */
+  /** Stores profiles that were returned by some other request, which was made as the user `me`. */
   async put(me: string, profiles: User[]): Promise<void> {
     if (me === this.source.me())
       await this.#save(
@@ -154,7 +174,10 @@ export class ProfileCache {
     return entry
   }
 
-  /** The entries that are requested together are read in one transaction. */
+  /**
+   * Schedules reading an entry from the storage. Entries that are requested together are read in
+   * one transaction.
+   */
   #load(entry: Entry): void {
     if (this.#unloaded.size === 0) queueMicrotask(() => void this.#loadAll())
     this.#unloaded.add(entry)
@@ -186,7 +209,10 @@ export class ProfileCache {
       this.#timer = setTimeout(() => void this.#fetchDue(), delay)
   }
 
-  /** Fetches the observed profiles that are due, unknown ones first, and then sleeps until the next one is. */
+  /**
+   * Fetches the observed profiles that are due, unknown ones first, and then sleeps until the next
+   * profile is due.
+   */
   async #fetchDue(): Promise<void> {
     this.#isFetching = true
     let wakeAt = Infinity
@@ -206,7 +232,8 @@ export class ProfileCache {
 
   async #fetchBatch(me: string, entries: Entry[]): Promise<void> {
     const revisions = entries.map(({ revision }) => revision)
-    // One malformed id would have the whole request refused.
+    // Filter out malformed ids, because a single one would make the cluster refuse the whole
+    // request.
     const ids = entries.map(({ userId }) => userId).filter(isValidId)
     let response: Awaited<ReturnType<ProfileSource['fetch']>> = { users: [] }
     try {
@@ -229,7 +256,8 @@ export class ProfileCache {
 
   async #save(me: string, rows: ProfileRow[]): Promise<void> {
     if (rows.length === 0) return
-    // The write starts first, so that it precedes the write of an avatar that a listener downloads.
+    // Start writing the profiles before notifying the listeners. A listener may download an avatar,
+    // and the avatar must be written after its profile.
     const written = this.source.store
       .put(me, rows)
       .catch((error: unknown) => this.source.report(error))

@@ -7,7 +7,10 @@ import type { Observable, User } from '../types.js'
 import type { ProfileCache } from './cache.js'
 import type { ProfileStore } from './store.js'
 
-/** Concurrent downloads. A browser has six connections to an HTTP/1.1 host, and other calls need some. */
+/**
+ * The most avatar downloads that run at once. A browser opens only six connections to an HTTP/1.1
+ * host, and other calls need some of them.
+ */
 const REQUESTS_MAX = 4
 /** The cluster's limit for an avatar. */
 export const AVATAR_BYTES_MAX = 64 << 10
@@ -19,11 +22,14 @@ export function checkAvatar(image: Blob | null): void {
 }
 
 export interface FoundUsers {
-  /** The user whose id is the query comes first. */
+  /** The users that were found. If the query is a user's exact id, that user comes first. */
   users: User[]
   /** False if the cluster's policy lets a search find only an exact id. */
   searchEnabled: boolean
-  /** Some accounts were not searched. A whole id is still found, unless `unavailable`. */
+  /**
+   * Some accounts were not searched. A query that is a complete user id still finds that user,
+   * unless `unavailable` is set.
+   */
   incomplete: boolean
   /** A part of the cluster did not answer. */
   unavailable?: boolean
@@ -43,7 +49,10 @@ export interface ProfilesHost {
 /** Users' public profiles. Anyone can choose any display name, so show the id too where identity matters. */
 export class Profiles {
   readonly #host: ProfilesHost
-  /** The last download of each of the queues that run in parallel. */
+  /**
+   * Downloads run in several parallel queues. This holds the promise of the last download in each
+   * queue.
+   */
   readonly #queues: Promise<unknown>[] = Array.from({ length: REQUESTS_MAX }, () =>
     Promise.resolve(),
   )
@@ -54,10 +63,12 @@ export class Profiles {
   }
 
   /**
-   * Returns a user's profile, which is undefined until it is known and if there is no such user. While
-   * subscribed to, it is read from the storage and then fetched: every 15 minutes, and soon after a
-   * message of that user. Up to 100 profiles share a request. One that came with the conversation list
-   * lacks `custom` until it is fetched; see `refresh`.
+   * Returns a user's profile as an observable. Its value is undefined until the profile is known,
+   * and also if there is no such user.
+   *
+   * While it has subscribers, the profile is first read from the storage. It is then fetched every
+   * 15 minutes, and soon after a message from that user. Up to 100 profiles share one request. A
+   * profile that came with the conversation list lacks `custom` until it is fetched; see `refresh`.
    */
   observe(userId: string): Observable<User | undefined> {
     return this.#host.cache.observe(userId)
@@ -68,12 +79,18 @@ export class Profiles {
     return this.#host.rest.call('GET', `/v1/users/${pathSegment('userId', userId)}`)
   }
 
-  /** Fetches an observed profile again, within ten seconds, or at once if it lacks `custom`. Call it when a user is shown prominently. */
+  /**
+   * Fetches an observed profile again within ten seconds, or at once if it lacks `custom`. Call
+   * this when a user is shown prominently.
+   */
   refresh(userId: string): void {
     this.#host.cache.refresh(userId)
   }
 
-  /** Returns the image of a profile's `avatar`; undefined without one. Each version is downloaded once, and stored. */
+  /**
+   * Returns the image of a profile's `avatar`, or undefined if the profile has no avatar. Each
+   * version of an avatar is downloaded once, and then stored.
+   */
   async avatar({ userId, avatar }: Pick<User, 'userId' | 'avatar'>): Promise<Blob | undefined> {
     const { store } = this.#host
     const path = `/v1/users/${pathSegment('userId', userId)}/avatar`
@@ -85,7 +102,7 @@ export class Profiles {
     return image
   }
 
-  /** @internal Downloads the avatar of a user or a group when its turn comes. */
+  /** @internal Queues the download of a user's or a group's avatar, and resolves with the image. */
   download(path: string): Promise<Blob> {
     const download = this.#queues.shift()!.then(() => this.#host.rest.download(path))
     this.#queues.push(download.catch(() => {}))
@@ -109,8 +126,10 @@ export class Profiles {
   }
 
   /**
-   * Finds up to `limit` users (20 by default, at most 50): by exact id, and where the cluster allows
-   * it by the start of an id or of a word of the display name. The profiles are added to the cache.
+   * Finds up to `limit` users (20 by default, at most 50), and adds their profiles to the cache.
+   *
+   * The query always matches an exact user id. If the cluster allows searching, it also matches the
+   * start of an id, or the start of a word in a display name.
    */
   async findUsers(query: string, { limit = 20 }: { limit?: number } = {}): Promise<FoundUsers> {
     const me = this.#host.requireUser()
@@ -128,7 +147,8 @@ export class Profiles {
     const { cache, rest } = this.#host
     const me = this.#host.requireUser()
     await change()
-    // The cluster normalises a name, so the profile is read back. The change stands if that fails.
+    // Read the profile back, because the cluster normalises the display name. If that read fails,
+    // the change has still taken effect.
     const profile = await rest
       .call<User>('GET', `/v1/users/${pathSegment('userId', me)}`)
       .catch(() => undefined)

@@ -8,7 +8,7 @@ export interface ProfileRow {
   userId: string
   profile: User | undefined
   fetchedAt: number
-  /** It came with an entry of the conversation list, which lacks `custom`. */
+  /** The profile came with an entry of the conversation list, and therefore lacks `custom`. */
   isPartial?: boolean | undefined
   /** The image of `profile.avatar`, once it was downloaded. */
   image?: Blob | undefined
@@ -16,10 +16,16 @@ export interface ProfileRow {
 
 /** The most profiles to keep; the least recently fetched are evicted first. */
 export const PROFILES_MAX = 2_000
-/** Eviction reads the whole table, so it runs only once in this many written rows. */
+/**
+ * Eviction runs once for every this many written rows. It does not run more often because it reads
+ * the whole table.
+ */
 const EVICTION_INTERVAL = 200
 
-/** A response can arrive after its user signed out, and must then leave no trace. */
+/**
+ * Whether `me` is still signed in. A response can arrive after its user has signed out, and nothing
+ * from it may be stored then.
+ */
 async function isSignedIn(tx: Tables, me: string): Promise<boolean> {
   return (await tx.meta.get('session'))?.user === me
 }
@@ -33,14 +39,20 @@ export class ProfileStore {
     return this.run('read', (tx) => Promise.all(userIds.map((userId) => tx.profiles.get(userId))))
   }
 
-  /** Stores profiles that `me` fetched. An image is kept while its version is current. */
+  /**
+   * Stores profiles that `me` fetched. A stored avatar image is kept if the new profile has the
+   * same avatar version.
+   */
   put(me: string, rows: ProfileRow[]): Promise<void> {
     return this.run('write', async (tx) => {
       if (await isSignedIn(tx, me)) await this.#write(tx, rows, (row) => row)
     })
   }
 
-  /** Stores the profiles of list entries, unless later ones are stored. They keep the stored `custom`. */
+  /**
+   * Stores the profiles that came with list entries, unless newer ones are stored. The `custom` of
+   * a stored profile is kept.
+   */
   putPartial(tx: Tables, rows: ProfileRow[]): Promise<void> {
     return this.#write(tx, rows, (row, old) => {
       if (old && old.fetchedAt >= row.fetchedAt) return old
@@ -70,7 +82,10 @@ export class ProfileStore {
     for (const { userId } of newestFirst.slice(PROFILES_MAX)) await tx.profiles.delete(userId)
   }
 
-  /** Stores an avatar's image, unless the stored profile has another version. */
+  /**
+   * Stores an avatar's image, unless the stored profile now refers to a different version of the
+   * avatar.
+   */
   putImage(userId: string, version: string, image: Blob): Promise<void> {
     return this.run('write', async (tx) => {
       const row = await tx.profiles.get(userId)

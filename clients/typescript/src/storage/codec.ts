@@ -1,14 +1,19 @@
-// Converts stored values to JSON and back, for runtimes without `structuredClone` and for stores of text.
+// Converts stored values to JSON and back, for runtimes without `structuredClone` and for storages
+// that can only hold text.
 //
-// Every array in the JSON is a pair of a type and its content, and an object is a list of entries. So
-// nothing in another user's `custom` data, such as the key `__proto__`, is mistaken for structure.
+// In the encoding, every JSON array is a pair of a type and its content, and an object is encoded
+// as a list of entries. So nothing in another user's `custom` data, such as the key `__proto__`,
+// can be mistaken for part of the encoding.
 
 import { base64Decode, base64Encode } from '@bufbuild/protobuf/wire'
 import { typeName } from '../json.js'
 
 type Encoded = null | boolean | number | string | [type: string, content?: unknown]
 
-/** Blobs can only be read asynchronously, so they are moved to `blobs`, and the result has their positions. */
+/**
+ * Encodes a value. Blobs can only be read asynchronously, so they are collected in `blobs`, and the
+ * result refers to them by index.
+ */
 function encode(value: unknown, blobs: Blob[]): Encoded {
   const all = (items: Iterable<unknown>) => Array.from(items, (item) => encode(item, blobs))
   const type = typeName(value)
@@ -80,7 +85,8 @@ export function clone<T>(value: T): T {
 export async function serialize(value: unknown): Promise<string> {
   const blobs: Blob[] = []
   const encoded = encode(value, blobs)
-  // A probe: React Native cannot build a `Blob` from bytes, so it throws here instead of storing an unreadable row.
+  // React Native cannot build a `Blob` from bytes, which `deserialize` has to do. Try it now, so
+  // that the write throws instead of storing a row that cannot be read back.
   if (blobs.length > 0) void new Blob([new Uint8Array(1)])
   const contents = await Promise.all(
     blobs.map(async (blob) => [blob.type, base64Encode(new Uint8Array(await blob.arrayBuffer()))]),

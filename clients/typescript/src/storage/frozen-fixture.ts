@@ -17,7 +17,7 @@ import { keyValueStorage, type KeyValueStore } from './key-value.js'
 import { memoryStorage } from './memory.js'
 import { TABLES, type ClientStorage, type Table } from './storage.js'
 
-/** Anna's device, and what the test needs to know besides. */
+/** The stored data of Anna's device, and the other values that the test needs. */
 export interface Fixture {
   writtenAt: number
   recoveryKey: string
@@ -26,17 +26,20 @@ export interface Fixture {
   undelivered: Message[]
   /** The rows of each object store, by key. */
   indexedDb: { version: number; stores: Record<string, Record<string, unknown>> }
-  /** The items. Those of the last transaction are only in the journal, as after a crash. */
+  /**
+   * The items of the key-value storage. Those of the last transaction are only in the journal, as
+   * they would be after a crash.
+   */
   keyValue: Record<string, string>
 }
 
 export const ORIGIN = 'https://node'
-/** Encrypted. */
+/** An encrypted conversation. */
 export const BEN = direct('ben')
-/** Not encrypted. */
+/** A conversation that is not encrypted. */
 export const TEAM = group('team')
 export const NEWS = group('news')
-/** Its first handshake awaits a response. */
+/** A conversation whose first handshake has been sent but not answered. */
 export const PLANS = group('plans')
 export const FILE_URI = `/asset/${'0f'.repeat(16)}`
 export const idOf = (peer: Peer) => deriveConversationId('anna', peer)
@@ -50,7 +53,7 @@ export function mapStore(items: Map<string, string>): KeyValueStore {
   }
 }
 
-/** Writes what JSON lacks as `{ $: type, value }`. */
+/** Converts values that JSON cannot represent to `{ $: type, value }`. */
 async function toPlain(value: unknown): Promise<unknown> {
   if (value === undefined) return { $: 'undefined' }
   if (typeof value === 'bigint') return { $: 'bigint', value: String(value) }
@@ -98,7 +101,7 @@ export function parseFixture(text: string): Fixture {
   return fromPlain(JSON.parse(text)) as Fixture
 }
 
-/** Gives each row its own line. */
+/** Formats a fixture as JSON, with each row on its own line. */
 function format(plain: unknown, depth = 0): string {
   if (depth === 4 || typeof plain !== 'object' || plain === null || Array.isArray(plain))
     return JSON.stringify(plain)
@@ -109,7 +112,10 @@ function format(plain: unknown, depth = 0): string {
   return `{\n${lines.join(',\n')}\n${'  '.repeat(depth)}}`
 }
 
-/** Returns the text of this build's fixture. Clients must reach `node`, which serves the conversation with Ben. */
+/**
+ * Returns the text of the fixture for this build. The clients that it starts must be able to reach
+ * `node`, which serves the conversation with Ben.
+ */
 export async function writeFixture(node: FakeNode): Promise<string> {
   const storage = indexedDbStorage('freeze')
   const { undelivered, ...secrets } = await writeEncrypted(node, storage)
@@ -288,7 +294,9 @@ async function writeUnencrypted(store: Store): Promise<void> {
   await store.backup.addDownloads(keyId, 'anna', [{ id: 'v/damaged', content: undefined }])
 }
 
-/** Leaves a ciphertext, a relation and a handshake without a response. */
+/**
+ * Leaves three unanswered items in the storage: an encrypted message, a relation and a handshake.
+ */
 async function writePendingKeys(storage: ClientStorage, log: FakeCluster): Promise<void> {
   const store = new Store(storage)
   const { device } = (await store.session())!

@@ -1,10 +1,12 @@
 // Tests the compatibility promise: this build opens the data that each release stored.
 //
-// `frozen/VERSION.json` has the raw rows of one device. A fixture never changes: if a test here fails,
-// the code needs a migration. To add that of a new version, extend the scenario in frozen-fixture.ts and run
-// `SYNOD_FREEZE=1 npx vitest run src/storage/frozen.test.ts`. Its keys protect nothing else.
+// `frozen/VERSION.json` has the raw rows of one device. A fixture never changes: if a test here
+// fails, the code needs a migration. To add the fixture of a new version, extend the scenario in
+// frozen-fixture.ts and run `SYNOD_FREEZE=1 npx vitest run src/storage/frozen.test.ts`. The keys in
+// a fixture protect nothing else.
 //
-// Tokens, key packages and messages expire, so the tests run at the time of their fixture.
+// Tokens, key packages and messages expire, so the tests set the clock to the time when their
+// fixture was written.
 
 import 'fake-indexeddb/auto'
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
@@ -43,7 +45,8 @@ vi.mock('../connection.js', () => ({ connect: vi.fn() }))
 
 const DIRECTORY = new URL('frozen/', import.meta.url)
 
-// It always runs, so that the scenario still works at the next release.
+// This test runs even when no fixture is being saved. That keeps the scenario working until the
+// next release needs it.
 test('this version writes a fixture', async () => {
   const node = new FakeNode(directCluster())
   vi.mocked(connect).mockImplementation(async () => node.connect())
@@ -55,7 +58,7 @@ test('this version writes a fixture', async () => {
   const { version } = JSON.parse(
     readFileSync(new URL('../../package.json', import.meta.url), 'utf8'),
   )
-  // This fails if the version is frozen already.
+  // The `wx` flag makes this fail if this version already has a fixture.
   writeFileSync(new URL(`${version}.json`, DIRECTORY), fixture, { flag: 'wx' })
 })
 
@@ -80,7 +83,9 @@ async function loadDatabase(
   db.close()
 }
 
-/** Each loads the raw data, and returns this build's storage on it. */
+/**
+ * Each function loads a fixture's raw data, and returns this build's storage on top of that data.
+ */
 const STORAGES: Record<string, (fixture: Fixture) => Promise<ClientStorage>> = {
   IndexedDB: (fixture) => loadDatabase(fixture).then(() => indexedDbStorage('synod')),
   'key-value': async ({ keyValue }) => keyValueStorage(mapStore(new Map(Object.entries(keyValue)))),
@@ -88,7 +93,10 @@ const STORAGES: Record<string, (fixture: Fixture) => Promise<ClientStorage>> = {
 
 const DEVICE = '0000000000000003'
 
-/** The keys decrypt a message, follow a commit, accept a Welcome and finish a handshake. */
+/**
+ * Checks that the stored keys can still decrypt a message, follow a commit, accept a Welcome and
+ * finish a handshake.
+ */
 async function expectKeysToContinue(fixture: Fixture, storage: ClientStorage): Promise<void> {
   const plans = groupCluster(['anna', 'ben'], PLANS.name)
   const anna = new TestDevice(plans, 'anna', DEVICE, storage)
@@ -116,7 +124,8 @@ test('the first release has its fixture', () => {
 describe.each(FILES)('%s', (name) => {
   // Since 0.2, a user has an identity, which verifications refer to and the key backup holds.
   const hasIdentity = !name.startsWith('0.1.')
-  // Before 0.3, the MLS groups were those of another library, and are not converted.
+  // Before 0.3, MLS groups were stored in the format of another library. Such groups are not
+  // converted.
   const hasOldGroups = /^0\.[12]\./.test(name)
   let fixture: Fixture
   beforeEach(() => {
@@ -311,7 +320,8 @@ describe.each(FILES)('%s', (name) => {
       })
     })
 
-    // The fixture of 0.1.0 lacks this row, so it is frozen here.
+    // The fixture of 0.1.0 has no `earlyChanges` row, so this test spells out the row in its stored
+    // format.
     test('a change that overtook an acknowledgement is applied', async () => {
       const conversation = idOf(TEAM)
       const row = [

@@ -3,15 +3,23 @@
 import { openDB, unwrap, type IDBPDatabase, type IDBPTransaction } from 'idb'
 import { TABLES, type ClientStorage, type KeyRange, type Transaction } from './storage.js'
 
-/** A scan with this limit or a higher one usually finds fewer rows. */
+/**
+ * If a scan's limit is at least this high, the scanned range usually has fewer rows than the limit.
+ */
 const RARELY_REACHED_LIMIT = 1_000
 
-/** Raise it to add a table or to migrate rows. The data of every release must survive the upgrade (see frozen.test.ts). */
+/**
+ * The version of the IndexedDB schema. Raise it to add a table or to migrate rows. The data of
+ * every release must survive the upgrade (see frozen.test.ts).
+ */
 const SCHEMA_VERSION = 7
-/** The version of release 0.1. Older data is discarded. */
+/** The schema version of release 0.1. Data with an older schema is discarded. */
 const FIRST_RELEASED_VERSION = 5
 
-/** Pending while the page is frozen. Chromium then delays timers and IndexedDB events, but still delivers broadcasts. */
+/**
+ * A promise that is pending while the browser has frozen the page. In a frozen page, Chromium
+ * delays timers and IndexedDB events, but still delivers broadcast messages.
+ */
 let resumed: Promise<unknown> | undefined
 function waitForResume(): void {
   resumed = new Promise((resolve) => document.addEventListener('resume', resolve, { once: true }))
@@ -20,9 +28,10 @@ function waitForResume(): void {
 /**
  * Returns the storage in the IndexedDB database `name`, which all tabs of an origin share.
  *
- * A transaction of a frozen page would block the other tabs, so freezing aborts it, and it runs again
- * when the page resumes. A `durable` one, such as queueing a message, keeps its turn instead: by then
- * another user may have signed in.
+ * An open transaction of a frozen page would block the other tabs. So a transaction is aborted when
+ * its page freezes, and runs again when the page resumes. A `durable` transaction, such as one that
+ * queues a message, is not aborted. If it only ran when the page resumes, another user might have
+ * signed in by then.
  */
 export function indexedDbStorage(name: string): ClientStorage {
   globalThis.document?.addEventListener('freeze', waitForResume)
@@ -97,7 +106,8 @@ function wrap(tx: WriteTransaction): Transaction {
     async scan(table, range, limit) {
       if (range.from >= range.to) return []
       if (limit === undefined) return tx.objectStore(table).getAll(bounds(range))
-      // A cursor takes a request for each row, so a range that probably fits is tried in one.
+      // A cursor needs one request for each row. So if the range probably fits within the limit,
+      // first try to read it in a single request.
       const whole =
         limit >= RARELY_REACHED_LIMIT
           ? await tx.objectStore(table).getAll(bounds(range), limit + 1)

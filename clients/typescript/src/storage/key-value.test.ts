@@ -1,4 +1,5 @@
-// Tests of the key-value storage's durability. store.test.ts has those that it shares with the other storages.
+// Tests of the key-value storage's durability. The tests that apply to every storage are in
+// store.test.ts.
 
 import { afterEach, expect, test, vi } from 'vitest'
 import { ALL_KEYS } from '../tables.js'

@@ -1,8 +1,9 @@
-// Durable storage on a store of strings, such as React Native's AsyncStorage.
+// Durable storage on top of a string key-value store, such as React Native's AsyncStorage.
 //
-// Such a store has no order and no transactions. So the rows are also held in memory, and a transaction
-// that changes several items first writes them to a journal. The journal's commit item is the commit
-// point: opening the storage replays a journal that has one, and discards any other.
+// Such a store has no key order and no transactions. To provide the order, all rows are also held
+// in memory. To provide transactions, a transaction that changes several items first writes them to
+// a journal, and commits by writing the journal's commit item. When the storage is opened, a
+// journal with a commit item is replayed, and any other journal is discarded.
 
 import { deserialize, serialize } from './codec.js'
 import { MemoryTables, serially, type RowChange } from './memory.js'
@@ -16,11 +17,17 @@ export interface KeyValueStore {
   getAllKeys(): Promise<readonly string[]> | readonly string[]
 }
 
-/** Part of every key. Raising it leaves the stored data behind, so it needs a migration (see frozen.test.ts). */
+/**
+ * The format version, which is part of every key. Raising it makes the existing data unreachable,
+ * so that needs a migration (see frozen.test.ts).
+ */
 const FORMAT_VERSION = 1
-/** Longer text is split into several items, because Android's AsyncStorage cannot read one above 2 MB. */
+/**
+ * The most characters in one item. Longer text is split into several items, because Android's
+ * AsyncStorage cannot read an item that is larger than 2 MB.
+ */
 const ITEM_CHARS_MAX = 256 << 10
-/** Calls on the store that run at a time. */
+/** The most calls on the store that run at the same time. */
 const CONCURRENCY_MAX = 64
 
 /** A key without the storage's prefix, and its new value; null removes the item. */
@@ -31,7 +38,10 @@ const JOURNAL_PREFIX = 'journal/'
 const rowId = (table: Table, key: string) => JSON.stringify([table, key])
 const rowKey = (id: string, part: number) => `row/${part}/${id}`
 
-/** Splits text into items, and never between the halves of a surrogate pair. */
+/**
+ * Splits text into parts that each fit in one item. It never splits between the halves of a
+ * surrogate pair.
+ */
 function split(text: string): string[] {
   const parts: string[] = []
   for (let from = 0, to; from < text.length; from = to) {
@@ -42,7 +52,10 @@ function split(text: string): string[] {
   return parts
 }
 
-/** If a call fails, this waits for the others in flight, so that none of them lands after a later write. */
+/**
+ * Maps the items with a limited number of concurrent calls. If a call fails, this waits for the
+ * others in flight before it throws, so that none of them takes effect after a later write.
+ */
 async function mapConcurrently<T, R>(
   items: readonly T[],
   call: (item: T) => R,
@@ -59,12 +72,15 @@ async function mapConcurrently<T, R>(
   return results
 }
 
-/** The rows of one storage, as they were loaded and since committed. */
+/**
+ * The rows of an open storage: those that were loaded, with all changes that have been committed
+ * since.
+ */
 class OpenStorage {
   readonly tables = new MemoryTables()
   /** A write failed, so the storage must be opened again before it is used. */
   isStale = false
-  /** The number of items of each row, by its `rowId`. */
+  /** How many items each row is split into, by `rowId`. */
   readonly #partCounts = new Map<string, number>()
 
   constructor(
@@ -171,13 +187,18 @@ class OpenStorage {
   }
 }
 
-/** A client that replaces another must wait for its last writes, so both get the same storage. */
+/**
+ * The storages that have been created, by store and name. When one client replaces another, both
+ * get the same storage object, so that the new client waits for the old client's last writes.
+ */
 const storages = new WeakMap<KeyValueStore, Map<string, ClientStorage>>()
 
 /**
- * Returns a durable storage in `store`, such as React Native's AsyncStorage. Its keys start with `name`;
- * use one name for each user. One client may use it at a time. It holds all of its rows in memory too,
- * and does not cache downloaded files.
+ * Returns a durable storage in `store`, such as React Native's AsyncStorage.
+ *
+ * The storage's keys start with `name`. Use a separate name for each user. Only one client may use
+ * the storage at a time. The storage also holds all of its rows in memory, and does not cache
+ * downloaded files.
  */
 export function keyValueStorage(store: KeyValueStore, name = 'synod'): ClientStorage {
   const named = storages.get(store) ?? new Map<string, ClientStorage>()

@@ -32,7 +32,10 @@ class SortedRows {
     )
   }
 
-  /** Replaces a range with at most one row. Returns the rows that it removed, and a function that undoes it. */
+  /**
+   * Replaces the rows in a range with one row, or with none. Returns the removed rows, and a
+   * function that undoes the replacement.
+   */
   replace(
     { from, to }: KeyRange,
     ...rows: [string, unknown][]

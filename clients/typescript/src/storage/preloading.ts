@@ -5,8 +5,11 @@ import type { KeyRange, Table, Transaction } from './storage.js'
 
 export interface PreloadingTransaction extends Transaction {
   /**
-   * Makes `get` answer from memory for the keys in `range`, until the table's next `preload`. It sees
-   * this transaction's writes. The values are not copied, so callers must not modify them.
+   * Reads `range` into memory, so that `get` answers from there until the next `preload` of this
+   * table.
+   *
+   * `get` still sees this transaction's writes. The values are not copied, so callers must not
+   * modify them.
    */
   preload<Row>(table: Table, range: KeyRange, keyOfRow: (row: Row) => string): Promise<void>
 }

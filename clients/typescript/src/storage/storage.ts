@@ -46,11 +46,16 @@ export interface ClientStorage {
   readonly persistent: boolean
   /** Set if the storage is too small or too slow to keep downloaded files. */
   readonly skipsFileCache?: boolean
-  /** Set if other browser tabs can open the same data. Clients with one name share a connection. */
+  /**
+   * Set if other browser tabs can open the same data. Clients whose storages have the same
+   * `sharedName` share one connection.
+   */
   readonly sharedName?: string
   /**
-   * Runs `body` in isolation from other transactions, and undoes its writes if it throws. `body`
-   * awaits nothing but calls on its argument. After an attempt was undone, it may be run again.
+   * Runs `body` in isolation from other transactions, and undoes its writes if it throws.
+   *
+   * `body` only awaits calls on the transaction that it is given. The storage may undo an attempt
+   * and then run `body` again.
    */
   transaction<T>(mode: TransactionMode, body: (transaction: Transaction) => Promise<T>): Promise<T>
   /** Releases resources. A later transaction opens the storage again. */
