@@ -24,9 +24,11 @@ const keptOnceFetched = (name: string) => ({
 })
 
 /**
- * Lists the chunks that the chat page imports, at once or on demand, so that the service worker caches them, and none
- * that only the console does. Browsers ignore the unknown link relation. The highlighter of code is large and few users
- * need it, so it is cached only once the page has fetched it.
+ * Lists in the chat page the chunks that it imports, at once or on demand, so that the service
+ * worker caches them. Chunks that only the console imports are left out.
+ *
+ * The list consists of links with a made-up relation, which browsers ignore. The code highlighter
+ * is large and few users need it, so it is cached only once the page has fetched it.
  */
 const listLazyChunks: Plugin = {
   name: 'list-lazy-chunks',
@@ -70,8 +72,8 @@ const moduleFiles = (bundle: object) =>
     .sort()
 
 /**
- * Ships the encryption module, which the SDK fetches when it needs it. The page names its two files,
- * so that the service worker knows which version to keep.
+ * Ships the encryption module, which the SDK fetches when it needs it. The page's HTML lists the
+ * module's two files, so that the service worker knows which version to keep in its cache.
  */
 const shipEncryptionModule: Plugin = {
   name: 'ship-encryption-module',
@@ -81,7 +83,8 @@ const shipEncryptionModule: Plugin = {
     handler: (_, { path, bundle = {} }) =>
       (path === '/index.html' ? moduleFiles(bundle) : []).map(keptOnceFetched),
   },
-  // The output is committed. With links instead of copies, the repository has the module only once.
+  // The build output is committed to the repository. Replace the copies of the module with symbolic
+  // links, so that the repository has the module only once.
   writeBundle({ dir }, bundle) {
     const names = moduleFiles(bundle)
     if (names.length !== 2)

@@ -9,8 +9,11 @@ import { defineConfig, type Plugin } from 'vite'
 const read = (path: string) => readFileSync(new URL(path, import.meta.url), 'utf8')
 
 /**
- * Closes the two gaps of a shadow root: `rem` follows the application's root font size, and our
- * variables would hide the application's own from the messages that it draws.
+ * Rewrites the CSS to fix two ways in which a shadow root does not isolate styles.
+ *
+ * First, `rem` would follow the application's root font size, so it is replaced. Second, our CSS
+ * variables would override the application's variables of the same name in the messages that the
+ * application draws, so they are renamed.
  */
 function isolate(css: string): string {
   const variables = new Set(read('src/ui/page.css').match(/--[\w-]+(?=:)/g))
@@ -40,8 +43,10 @@ const completePackage: Plugin = {
 }
 
 /**
- * Copies the encryption module and its loader from the SDK, unchanged. A library build would inline the
- * module into the script, and every page would download it before its first screen.
+ * Copies the encryption module and its loader from the SDK, unchanged.
+ *
+ * Left to itself, Vite's library build would inline the module into the script, and every page
+ * would download it before its first screen.
  */
 const copyEncryptionModule: Plugin = {
   name: 'copy-encryption-module',
@@ -55,7 +60,12 @@ const copyEncryptionModule: Plugin = {
   },
 }
 
-/** That directory is committed. With links instead of copies, the repository has the encryption module only once. */
+/**
+ * Copies the package to `dist/elements`, which the nodes serve.
+ *
+ * That directory is committed. The encryption module is linked instead of copied, so that the
+ * repository has it only once.
+ */
 const copyForNodes: Plugin = {
   name: 'copy-for-nodes',
   writeBundle({ dir }) {
@@ -77,7 +87,8 @@ export default defineConfig({
   base: './',
   build: {
     target: 'es2022',
-    // These have `light-dark()`. Its substitute cannot follow the application's `color-scheme`.
+    // Target browser versions that support `light-dark()`. The substitute that would be generated
+    // for older browsers cannot follow the application's `color-scheme`.
     cssTarget: ['chrome123', 'firefox120', 'safari17.5'],
     outDir: 'elements/dist',
     lib: { entry: 'src/app/elements/main.ts', formats: ['es'], fileName: 'index' },

@@ -1,6 +1,6 @@
 // Importing this package defines <synod-chat> and <synod-conversation>. See docs/guides/elements.md.
 
-/** The response of `POST /v1/admin/users/{id}/sessions`. Pass it on whole. */
+/** The response of `POST /v1/admin/users/{id}/sessions`. Pass it to the element unchanged. */
 export interface SessionTokens {
   userId: string
   deviceId: string
@@ -10,7 +10,10 @@ export interface SessionTokens {
 }
 
 export interface TokenRequest {
-  /** The chat is starting, the token expires soon, or the cluster refused it. */
+  /**
+   * Why a token is needed: the chat is starting (`start`), the current token expires soon
+   * (`expiring`), or the cluster refused it (`rejected`).
+   */
   reason: 'start' | 'expiring' | 'rejected'
   /** A secret that identifies this browser. Most applications ignore it, because the chat sends it itself. */
   installationId: string
@@ -36,15 +39,18 @@ export interface CustomMessage {
 }
 
 /**
- * Returns what to show in place of a message's text: a new node, plain text, or nothing to keep the
- * text, as after an exception. `signal` aborts when the content is removed.
+ * Returns what to show in place of a message's text: a new DOM node, or plain text. If it returns
+ * nothing or throws, the message's text is kept. `signal` aborts when the content is removed.
  */
 export type CustomRenderer = (
   message: CustomMessage,
   options: { signal: AbortSignal },
 ) => Node | string | null | undefined | false
 
-/** Names a conversation. If both are set on an element, the one that was set last applies. */
+/**
+ * Names a conversation. If both `group` and `direct` are set on an element, the one that was set
+ * last applies.
+ */
 export interface OpenConversation {
   /** The id of a group or channel. */
   group?: string | undefined
@@ -58,7 +64,10 @@ export interface ChatMessage extends CustomMessage, OpenConversation {
   id: string
   /** This user sent it. */
   own: boolean
-  /** It is encrypted, and came from a device that its sender has not approved. It may not be theirs. */
+  /**
+   * The message is encrypted, and came from a device that its sender has not approved. It may not
+   * really be from that sender.
+   */
   unapprovedDevice: boolean
 }
 
@@ -70,7 +79,10 @@ export interface ChatConversation extends OpenConversation {
   tags: string[]
   /** The group's data. Whoever may update the group can change it. */
   custom: Record<string, unknown>
-  /** The people besides this user; empty for a group of more than four. `name` is the id until the profile is known. */
+  /**
+   * The members other than this user. The list is empty for a group of more than four. `name` is
+   * the user's id until their profile is known.
+   */
   otherMembers: { userId: string; name: string }[]
 }
 
@@ -94,14 +106,16 @@ export interface Unread {
  * use the permissions of a managed group, or the cluster's policies.
  */
 export type Feature =
-  // The composer, its paper clip, its microphone, its emoji, `@all`, and the previews that it adds to links.
+  // Features of the composer: the composer itself, the attachment button, the microphone, the emoji
+  // picker, `@all`, and link previews.
   | 'post'
   | 'attach'
   | 'voice'
   | 'emoji'
   | 'mention_all'
   | 'link-preview'
-  // The menu of a message. `moderate` is deleting other people's messages, and bans.
+  // Entries in the menu of a message. `moderate` covers deleting other people's messages and
+  // banning users.
   | 'react'
   | 'reply'
   | 'thread'
@@ -116,7 +130,8 @@ export type Feature =
   // The header, and its button for the details.
   | 'header'
   | 'details'
-  // The details. `update` is the group's name and picture, and `destroy` deletes the group.
+  // Entries in a conversation's details. `update` covers changing the group's name and picture, and
+  // `destroy` covers deleting the group.
   | 'encrypt'
   | 'invite'
   | 'remove'
@@ -125,22 +140,33 @@ export type Feature =
   | 'block'
   | 'leave'
   | 'destroy'
-  // The lines in the log about any change to the group, or only those about its members.
+  // The lines in the message log that announce changes to the group. `notices` covers all of them,
+  // and `member-notices` only those about members.
   | 'notices'
   | 'member-notices'
-  // Above the list. `search` is also the search within a conversation.
+  // The controls above the conversation list. `search` also covers the search within a
+  // conversation.
   | 'new-conversation'
   | 'search'
   | 'filters'
   | 'settings'
 
-/** Each string is also an attribute, such as `user-id`. All can change at any time. */
+/**
+ * Each string property is also an attribute, such as `user-id`. All properties can change at any
+ * time.
+ */
 export interface SynodProperties extends OpenConversation {
   /** The address of a node or of the load balancer, such as `https://chat.example.com`. */
   url?: string | undefined
-  /** The element waits until this is set, and reports an error after five seconds. `null` closes the chat. */
+  /**
+   * The callback that provides tokens. The element waits until it is set, and reports an error if
+   * that takes more than five seconds. Setting it to `null` closes the chat.
+   */
   token?: TokenProvider | null | undefined
-  /** The signed-in user. Without it, each start and each new `token` function costs a call to find out. */
+  /**
+   * The signed-in user. If this is not set, the element needs an extra call to find out who the
+   * user is, at each start and for each new `token` function.
+   */
   userId?: string | undefined
   /** Draws the messages that have `custom` data. */
   renderCustom?: CustomRenderer | null | undefined
@@ -154,9 +180,15 @@ export interface SynodProperties extends OpenConversation {
   /** Returns further entries for the menu of a message. It is called for each message that is shown. */
   messageActions?:
     ((message: ChatMessage) => MessageAction[] | null | undefined | false) | null | undefined
-  /** Your page for invitation links, which end in `#invite=TOKEN`. Without it, none are offered. */
+  /**
+   * The URL of your page for invitation links. A link is this URL followed by `#invite=TOKEN`. If
+   * this is not set, the element does not offer invitation links.
+   */
   invitationUrl?: string | undefined
-  /** The TOKEN of such a link. The element asks whether to join, and then clears it. */
+  /**
+   * The TOKEN from an invitation link. The element asks the user whether to join, and then clears
+   * this property.
+   */
   invitation?: string | undefined
 }
 
@@ -176,10 +208,14 @@ export interface ChatError extends Error {
 }
 
 /**
- * Replaces the texts of all elements. Keys are those of `@synod/elements/en.json`, and values are ICU
- * messages. A missing one is shown in `language` if the elements have that, and otherwise in English.
- * Without this call, they follow the browser's language. `language` also sets plural rules, direction,
- * and the form of dates and numbers. This throws a `RangeError` unless it is a BCP 47 tag.
+ * Replaces the texts of all elements. Keys are those of `@synod/elements/en.json`, and values are
+ * ICU messages.
+ *
+ * A text that is missing from `texts` is shown in `language` if the elements include that language,
+ * and otherwise in English. Without this call, the elements follow the browser's language.
+ *
+ * `language` also sets plural rules, text direction, and the format of dates and numbers. This
+ * function throws a `RangeError` unless `language` is a BCP 47 tag.
  */
 export function setTexts(texts: Record<string, string>, language?: string): void
 
@@ -194,8 +230,9 @@ declare global {
     /** The user opened a conversation in `<synod-chat>`, or went back to the list. */
     'synod-open': CustomEvent<OpenConversation>
     /**
-     * The unread count has changed; it starts at zero. `<synod-chat>` counts all of the user's conversations
-     * that are not muted, and `<synod-conversation>` its own.
+     * The unread count has changed. It starts at zero. `<synod-chat>` counts all of the user's
+     * conversations that are not muted, and `<synod-conversation>` counts only the conversation
+     * that it shows.
      */
     'synod-unread': CustomEvent<Unread>
     /** A message has arrived from another user or device. `<synod-conversation>` reports only its own conversation's. */

@@ -17,13 +17,18 @@ export type Translate<Key extends string> = (
 export interface Translator<Key extends string> extends Translate<Key> {
   /** The attributes of the element that contains the texts. */
   locale: { lang: string; dir: 'ltr' | 'rtl' }
-  /** The locale of dates and numbers. It is undefined, which means the browser's, until `use` names a language. */
+  /**
+   * The locale for dates and numbers. Until `use` is called with a language, it is undefined, which
+   * selects the browser's locale.
+   */
   formatLocale: string | undefined
   /** Fetches the catalogue of the browser's language, unless `use` has been called. If that fails, the texts stay English. */
   useBrowserLanguage(): Promise<void>
   /**
-   * Replaces the translation at once with `catalogue`, and resolves when the page's own catalogue of that language has
-   * filled its gaps. The default is English. Throws a `RangeError` unless `language` is a BCP 47 tag.
+   * Replaces the translation with `catalogue` at once. The promise resolves when the missing keys
+   * have been filled in from the page's own catalogue for that language.
+   *
+   * `language` defaults to English. Throws a `RangeError` unless `language` is a BCP 47 tag.
    */
   use(catalogue: Catalogue, language?: string): Promise<void>
 }
@@ -40,8 +45,10 @@ const RIGHT_TO_LEFT_LETTER = new RegExp(
 export let sharedText: Translate<SharedKey> = (key) => key
 
 /**
- * Returns a page's `t` function. `files` maps
- * paths that end in `<tag>.json` to functions that load a catalogue; `preferred` lists language tags, best first.
+ * Returns a page's `t` function.
+ *
+ * `files` maps paths that end in `<tag>.json` to functions that load a catalogue. `preferred` lists
+ * language tags, best first.
  */
 export function createTranslator<English extends Catalogue & Record<SharedKey, string>>(
   english: English,
@@ -52,7 +59,10 @@ export function createTranslator<English extends Catalogue & Record<SharedKey, s
     Object.entries(files).map(([path, load]) => [path.replace(/^.*\/|\.json$/g, ''), load]),
   )
   let translated: Catalogue = {}
-  /** Counts the calls of `use`, so that a catalogue that arrives late does not undo a later one. */
+  /**
+   * Counts the calls of `use`, so that a catalogue that finishes loading late does not override a
+   * later call.
+   */
   let uses = 0
   const compiled = new Map<string, IntlMessageFormat>()
   /** Plural rules follow the language of each message, which is English if it has no translation. */
@@ -106,7 +116,8 @@ export function createTranslator<English extends Catalogue & Record<SharedKey, s
   t.use = (catalogue: Catalogue, language?: string) => {
     const lang = language ?? 'en'
     setTranslation(catalogue, lang)
-    // With `en`, a browser that prefers `en-GB` keeps its own order of day and month.
+    // Prefer the browser's regional variant of the language. For example, if the language is `en`
+    // and the browser prefers `en-GB`, dates keep the British order of day and month.
     const regional = preferred.find((tag) => tag.toLowerCase().startsWith(`${lang.toLowerCase()}-`))
     t.formatLocale = language && (regional ?? language)
     const use = ++uses
@@ -119,8 +130,11 @@ export function createTranslator<English extends Catalogue & Record<SharedKey, s
 }
 
 /**
- * Wraps the texts that `message` inserts in Unicode isolates if one of them, or the message, is written from right
- * to left. Otherwise a name in the other direction would reorder the words and the punctuation around it.
+ * Wraps the values that `message` inserts in Unicode isolates, if the message or any value is
+ * written from right to left.
+ *
+ * Without isolates, a name whose direction differs from the message's would reorder the words and
+ * the punctuation around it.
  */
 function isolateValues<Value>(
   message: string,

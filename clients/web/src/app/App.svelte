@@ -18,7 +18,8 @@
   )
   const badge = $derived(unread.count)
 
-  // The icon of an installed app shows the number. A browser may lack the call, or refuse it.
+  // Show the unread count on the icon of an installed app. A browser may not have `setAppBadge`, or
+  // may refuse the call.
   $effect(() => {
     navigator.setAppBadge?.(badge).catch(() => {})
   })

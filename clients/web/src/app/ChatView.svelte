@@ -19,7 +19,10 @@
   setPeople(untrack(() => chat.people))
   const hasList = $derived(chat.host.kind !== 'conversation')
   const isPage = $derived(chat.host.kind === 'page')
-  /** By then the first screen has its data, even if the user has not moved yet. */
+  /**
+   * The lazily loaded modules are preloaded after this delay, even if the user has not interacted
+   * yet. By then, the data for the first screen has arrived.
+   */
   const PRELOAD_DELAY_MS = 3_000
   let root: HTMLElement
 
@@ -27,13 +30,17 @@
     chat.dialog = undefined
   }
 
-  /** Inside an application's page, the keys are the application's unless the chat has the focus. */
+  /**
+   * When the chat is embedded in an application's page, it handles keyboard shortcuts only while it
+   * has the focus.
+   */
   function onKeydown(event: KeyboardEvent) {
     if (isPage || event.composedPath().includes(root)) runShortcut(chat, event)
   }
 
   onMount(() => {
-    // An element has no service worker, so it must have its modules before the network fails.
+    // An embedded element has no service worker to cache its modules, so load them at once, while
+    // the network is available.
     if (!isPage) return preloadModules()
     const listening = new AbortController()
     for (const type of ['pointermove', 'pointerdown', 'keydown'])

@@ -18,12 +18,12 @@ import { Titles } from './state/titles'
 export class Chat {
   /** The signed-in user; empty for none. */
   me = $state('')
-  /** The user whose data is stored, while signed out. */
+  /** While nobody is signed in, the user whose data is still stored. */
   owner = $state('')
   accountDeleted = $state(false)
   /** The token of the invitation link that the page was opened with. */
   invitation = $state('')
-  /** The dialog that is open, of those that belong to no conversation. */
+  /** The open dialog. This covers only the dialogs that do not belong to a conversation. */
   dialog = $state<'new' | 'settings' | 'switcher' | 'shortcuts'>()
 
   readonly connection: Connection
@@ -36,7 +36,7 @@ export class Chat {
   readonly presence: PresenceWatcher
   readonly preferences: Preferences
   readonly backup: Backup
-  /** Only the page has them, because they need a service worker. */
+  /** Only the standalone page has notifications, because they need a service worker. */
   notifications: Notifications | undefined
 
   constructor(
@@ -77,12 +77,18 @@ export class Chat {
     return this.people.labelOf(userId)
   }
 
-  /** Asks the host to open a conversation, or none. `replace` drops the current entry of its history. */
+  /**
+   * Asks the host to open the conversation with `peer`, or to show none if `peer` is undefined.
+   * With `replace`, this replaces the current entry of the host's navigation history.
+   */
   show(peer: Peer | undefined, { replace = false } = {}): void {
     this.host.navigate(peer, { replace })
   }
 
-  /** Closes the conversation if it is open, because reading it would remove the mark. */
+  /**
+   * Marks a conversation as unread. If the conversation is open, this closes it, because reading it
+   * would remove the mark.
+   */
   markUnread({ id, peer }: Conversation): void {
     if (this.current.conversation?.id === id) this.show(undefined)
     this.notices.watch(this.client.inbox.markUnread(peer))

@@ -1,12 +1,14 @@
-// The parts of the interface that an application can switch off, with the elements' attribute `hide`.
-// `elements/index.d.ts` describes each. Those that are also capabilities are hidden wherever the
-// cluster would refuse them; see `Access.can`.
+// The parts of the interface that an application can switch off, with the elements' attribute
+// `hide`.
+//
+// `elements/index.d.ts` describes each feature. Some features correspond to a capability. Those are
+// also hidden wherever the cluster would refuse the action; see `Access.can`.
 
 import type * as api from '../../elements/index'
 
 export type Feature = api.Feature
 
-/** As a record, so that the compiler notices a name that is missing. */
+/** This is a record rather than an array, so that the compiler notices a missing name. */
 const FEATURES: Record<Feature, true> = {
   post: true,
   attach: true,
@@ -43,7 +45,10 @@ const FEATURES: Record<Feature, true> = {
   settings: true,
 }
 
-/** Parses names that spaces or commas separate. A misspelt one is logged, and hides nothing. */
+/**
+ * Parses a list of feature names that are separated by spaces or commas. An unknown name is logged
+ * and otherwise ignored.
+ */
 export function parseFeatures(text: string): Feature[] {
   const names = text.split(/[\s,]+/).filter(Boolean)
   const unknown = names.filter((name) => !Object.hasOwn(FEATURES, name))

@@ -15,7 +15,10 @@ import type { UserNames } from './message/markup'
 import { previewText } from './message/preview-text'
 import type { UnreadCount } from './sidebar/inbox'
 
-/** Returns a function that gives the format for the language of the texts. Creating one is slow, so it is kept. */
+/**
+ * Returns a function that gives a formatter for the current language of the texts. The formatter is
+ * cached, because creating one is slow.
+ */
 function localized<Format>(create: (locale: string | undefined) => Format): () => Format {
   let kept: { locale: string | undefined; format: Format } | undefined
   return () => {
@@ -40,9 +43,12 @@ const list = localized((locale) => new Intl.ListFormat(locale, { style: 'narrow'
 const graphemes = new Intl.Segmenter()
 
 const DAY_MS = 86_400_000
-/** A larger number does not fit a badge. */
+/** The largest unread count that is shown. A larger number does not fit in a badge. */
 const UNREAD_SHOWN_MAX = 9_999
-/** UTF-16 code units that fit the 256 bytes of a group's name in any script. */
+/**
+ * The most UTF-16 code units that are sure to fit in the 256 bytes of a group's name, in any
+ * script.
+ */
 export const NAME_LENGTH_MAX = 85
 
 export const formatTime = (at: number): string => clock().format(at)
@@ -124,7 +130,7 @@ export function formatDuration(seconds: number): string {
 export function formatProblem({ code, detail, field, expected }: Problem): string {
   if (code === 'too_large' && field === 'files')
     return t('files.overLimit', { limit: formatSize(expected) })
-  // The SDK ends these two descriptions with the part that varies.
+  // For these two codes, take the detail to show from the end of the SDK's description.
   if (code === 'encryption_refused')
     return t('problem.encryption_refused', { reason: sentence(detail.replace(/^.*?: /, '')) })
   if (code === 'crypto_blocked')
@@ -140,8 +146,10 @@ export const isFromUnapprovedDevice = ({ unapprovedDevice, deleted }: Message): 
   unapprovedDevice === true && !deleted
 
 /**
- * Returns a one-line summary, for previews, quotes and notifications. The warning about an unapproved
- * device is part of it, so that the text appears nowhere without the warning.
+ * Returns a one-line summary of a message, for previews, quotes and notifications.
+ *
+ * The summary includes any warning about an unapproved device, so that the message's text never
+ * appears without that warning.
  */
 export function messageSummary(message: Message, names: UserNames): string {
   const summary = contentSummary(message, names)
@@ -168,8 +176,10 @@ export const initial = (name: string): string =>
   graphemes.segment(name).containing(0)?.segment.toUpperCase() ?? ''
 
 /**
- * Describes the file at `uri`; older messages do so in its fragment. The server cannot check an
- * encrypted message, so the name is cleaned here. The type has no parameters.
+ * Describes the file at `uri`. Older messages carry this description in the URI's fragment.
+ *
+ * The server cannot check an encrypted message, so the name is cleaned here. The returned media
+ * type has no parameters.
  */
 export function fileMetadata(
   uri: string,
@@ -188,7 +198,10 @@ export function fileMetadata(
   }
 }
 
-/** Returns the last segment of the path of a link that leaves the cluster; otherwise an empty string. */
+/**
+ * If a URI is a link to somewhere outside the cluster, returns the last segment of its path.
+ * Otherwise returns an empty string.
+ */
 function linkedFileName(uri: string): string {
   if (!isWebLink(uri)) return ''
   const segment = new URL(uri).pathname.split('/').findLast(Boolean) ?? ''
@@ -208,7 +221,7 @@ function capitalize(text: string): string {
   return text.charAt(0).toUpperCase() + text.slice(1)
 }
 
-/** Returns which of six colours, from 0, belongs to a user's id or a group's title. */
+/** Returns the colour for a user's id or a group's title, as an index from 0 to 5. */
 export const hueOf = (name: string): number =>
   [...name].reduce((sum, char) => (sum * 31 + char.codePointAt(0)!) % 997, 7) % 6
 

@@ -8,5 +8,8 @@ export const t = createTranslator(
   import.meta.glob<Catalogue>(['./locales/*.json', '!./locales/en.json'], { import: 'default' }),
 )
 
-/** Returns whether the catalogue has a key that was computed from outside data. */
+/**
+ * Returns whether the catalogue has a text for `key`. Use it for a key that is computed from
+ * external data.
+ */
 export const isTextKey = (key: string): key is keyof typeof english => Object.hasOwn(english, key)

@@ -1,10 +1,14 @@
-// The parts of the app that the first screen, which is the conversation list, does without.
+// The parts of the app that are loaded lazily, because the first screen (the conversation list)
+// does not need them.
 //
 // The service worker stores them after the first visit, so they also open offline.
 
 import { LazyModule } from './common/lazy-module.svelte'
 
-/** The parser of formatting and links. Until it is there, a preview shows a text as it was typed. */
+/**
+ * The parser of formatting and links. Until it has loaded, previews show a message's text as it was
+ * typed.
+ */
 export const markup = new LazyModule(() => import('./message/markup'))
 
 export const conversationView = new LazyModule(async () => {
@@ -24,7 +28,10 @@ export const emojiData = new LazyModule(async () =>
   (await import('./emoji/database')).openEmojiData(),
 )
 
-/** Fetches what nearly every visit needs, so that it is there by the time of the click. */
+/**
+ * Fetches the modules that nearly every visit needs, so that they have loaded by the time that the
+ * user clicks.
+ */
 export function preloadModules(): void {
   void conversationView.load()
   void dialogs.load()

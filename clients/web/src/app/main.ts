@@ -18,7 +18,8 @@ try {
   await language
   await signInWithDemoLink(client, t('signIn.demoDevice'))
   const chat = createPageChat(client)
-  // A link to a conversation shows it at once, and not after an empty pane.
+  // If the URL links to a conversation, load its view before mounting, so that the user does not
+  // first see an empty pane.
   await Promise.all([chat.inbox.ready, chat.me && chat.current.selected && conversationView.load()])
   mount(App, { target, props: { chat } })
 } catch (error) {

@@ -58,7 +58,7 @@ export class Preferences {
       if (stored.user === this.client.lastUserId) this.values = { ...DEFAULTS, ...stored.values }
       else localStorage.removeItem(this.storageKey)
     } catch {
-      // The defaults apply.
+      // The stored preferences cannot be read, so the defaults apply.
     }
   }
 }

@@ -18,7 +18,8 @@
     const token = input.trim()
     busy = true
     try {
-      // A header cannot hold other characters.
+      // The token is sent in an HTTP header, so reject it unless it consists of printable ASCII
+      // characters.
       if (!/^[!-~]+$/.test(token)) throw new ApiError(401, '')
       await new Api(token).call('get', '/v1/cluster')
       signIn(token)

@@ -8,11 +8,17 @@ export type { Schemas } from '@synod/sdk/server'
 
 type Method = 'get' | 'put' | 'post' | 'patch' | 'delete'
 
-/** A node without a quorum refuses a request within about five seconds. */
+/**
+ * The timeout for a read. It allows for a node without a quorum, which takes up to about five
+ * seconds to refuse a request.
+ */
 const READ_TIMEOUT_MS = 8_000
-/** A write may take several proposals, and no other node can be asked instead. */
+/**
+ * The timeout for a write. It is longer than that for a read, because a write may take several Raft
+ * proposals and cannot be retried on another node.
+ */
 const WRITE_TIMEOUT_MS = 30_000
-/** Most other nodes that one read tries. */
+/** The most other nodes that one read fails over to. */
 const FALLBACKS_MAX = 3
 
 /** A failed request. `status` is 0 if no node answered. The message is for the operator. */
@@ -33,7 +39,10 @@ export const attempt = (action: () => Promise<unknown>) => action().then(() => '
 
 export class Api {
   #nodes: string[] = []
-  /** Counts the requests that nobody answered, so that the next read tries other nodes. */
+  /**
+   * Counts the requests that no node answered. The next read uses the count to pick different nodes
+   * to try.
+   */
   #failures = 0
   /** The origin that answered last. */
   #current = location.origin
@@ -46,7 +55,10 @@ export class Api {
     this.#onRejected = onRejected
   }
 
-  /** Sets the `host:port` of the nodes to fail over to. The browser uses those whose certificate it trusts. */
+  /**
+   * Sets the `host:port` addresses of the nodes to fail over to. The browser can only reach those
+   * nodes whose certificate it trusts.
+   */
   setNodes(addresses: string[]): void {
     this.#nodes = addresses
       .filter((address) => /^[\w.:[\]-]+$/.test(address))
@@ -72,7 +84,10 @@ export class Api {
     throw new ApiError(0, t(method === 'get' ? 'error.unreachable' : 'error.unknownOutcome'))
   }
 
-  /** Returns a file from the node that answered last. It may be large, so there is no timeout. Rejects with an `ApiError`. */
+  /**
+   * Downloads a file from the node that answered last. The file may be large, so there is no
+   * timeout. Rejects with an `ApiError`.
+   */
   async download<Path extends keyof paths>(
     path: Path,
     options: Pick<RequestOptions<Path, 'get'>, 'path'>,
@@ -100,7 +115,10 @@ export class Api {
     return new Set([this.#current, location.origin, ...fallbacks])
   }
 
-  /** Returns a node's answer, or undefined if there is none or it comes from a proxy. */
+  /**
+   * Sends one request and returns the node's response. Returns undefined if there is no response,
+   * or if the response comes from a proxy instead of a node.
+   */
   async #send(method: Method, url: string, body: unknown) {
     try {
       const response = await fetch(url, {
@@ -131,7 +149,8 @@ function buildTarget(
 ): string {
   const filled = path.replace(/{(\w+)}/g, (_, name: string) => {
     const value = String(values[name])
-    // The browser would resolve these to another route.
+    // Reject `.` and `..`. The browser would treat them as relative path segments, and so call a
+    // different route.
     if (value === '.' || value === '..') throw new ApiError(400, t('error.dots'))
     return encodeURIComponent(value)
   })

@@ -22,7 +22,10 @@ export const isAlive = (view: ClusterView, id: number) =>
 export const reportOf = (view: ClusterView, id: number) =>
   view.reports.find(({ node }) => node === id)
 
-/** The voters of the group's own membership, or of the cluster config if no replica answered. */
+/**
+ * Returns the voters in a Raft group's current membership. If no replica reported that, falls back
+ * to the voters in the cluster config.
+ */
 const votersOf = (shard: Shard) =>
   shard.votersInForce.length > 0 ? shard.votersInForce : shard.voters
 
@@ -30,7 +33,10 @@ export function hasQuorum(view: ClusterView, shard: Shard): boolean {
   return 2 * votersOf(shard).filter((node) => isAlive(view, node)).length > votersOf(shard).length
 }
 
-/** Returns the leader if it can commit. Replicas still name a leader that has died or lost its quorum. */
+/**
+ * Returns a group's leader, but only if that leader can commit. Replicas keep naming a leader even
+ * after it has died or lost its quorum.
+ */
 export function leaderOf(view: ClusterView, shard: Shard): number | undefined {
   return shard.leader != null && isAlive(view, shard.leader) && hasQuorum(view, shard)
     ? shard.leader
@@ -42,7 +48,10 @@ export const countLed = (view: ClusterView, node: number) =>
 
 export type Role = 'leader' | 'follower' | 'learner' | 'joining' | 'leaving' | 'unreachable'
 
-/** Returns what a node is to a group; undefined if it has no replica and gets none. */
+/**
+ * Returns a node's role in a Raft group; undefined if the node has no replica of the group and is
+ * not about to get one.
+ */
 export function roleOf(view: ClusterView, shard: Shard, node: number): Role | undefined {
   const [isVoter, isLearner, isTarget] = [votersOf(shard), shard.learners, shard.moving ?? []].map(
     (nodes) => nodes.includes(node),
@@ -54,7 +63,7 @@ export function roleOf(view: ClusterView, shard: Shard, node: number): Role | un
   return isLearner ? 'learner' : 'joining'
 }
 
-/** Returns what is wrong or under way, the most severe first. */
+/** Returns the cluster's problems and its operations in progress, the most severe first. */
 export function diagnose(view: ClusterView): Finding[] {
   const findings: Finding[] = []
   const add = (severity: Severity, text: string) => findings.push({ severity, text })
@@ -83,7 +92,8 @@ export function diagnose(view: ClusterView): Finding[] {
     else if (report?.disk.slow) add('degraded', t('finding.diskSlow', { node }))
     for (const reason of report?.damaged ?? [])
       add('degraded', t('finding.damaged', { node, reason }))
-    // An operator took a draining or leaving node out of service on purpose.
+    // A draining or leaving node that is not ready is only a notice, because an operator took it
+    // out of service on purpose.
     const [reason, ...more] = report?.notReady ?? []
     if (reason)
       add(

@@ -8,7 +8,10 @@ import { appendPoint, type Point } from './traffic'
 const INTERVAL_MS = 1_000
 const CHANGES_MAX = 8
 
-/** The catalogue has `ask.ACTION.title`, `.text`, `.action` and `.done` for each. */
+/**
+ * The actions that need confirmation. For each, the message catalogue has the texts
+ * `ask.ACTION.title`, `.text`, `.action` and `.done`.
+ */
 export type Action =
   | 'drain'
   | 'undrain'
@@ -24,18 +27,24 @@ export type Action =
   | 'removeReaction'
   | 'deleteGroup'
   | 'removeMember'
-/** An action that waits for the operator's confirmation. `values` name its object in the texts. */
+/**
+ * An action that waits for the operator's confirmation. `values` are inserted into the texts, to
+ * name what the action applies to.
+ */
 export interface Question {
   action: Action
   values: Record<string, string | number>
   run: () => Promise<void>
 }
 
-/** Polls the cluster while the component that creates it exists. None of its requests needs a quorum. */
+/**
+ * Polls the cluster for as long as the component that created this object exists. None of its
+ * requests needs a quorum.
+ */
 export class Model {
   readonly cluster = new Poll(() => this.#read(), INTERVAL_MS)
   points = $state.raw<Point[]>([])
-  /** What this tab has seen change, newest first. */
+  /** The changes in the cluster that this tab has observed, newest first. */
   changes = $state.raw<{ atMs: number; text: string }[]>([])
   question = $state.raw<Question>()
 
@@ -48,7 +57,10 @@ export class Model {
 
   constructor(readonly api: Api) {}
 
-  /** Asks the operator whether to make a request, which changes what `shown` reads. */
+  /**
+   * Asks the operator to confirm a request. `shown` is the view that displays the data which the
+   * request changes. That view is refreshed after the request.
+   */
   ask(
     action: Action,
     values: Question['values'],

@@ -7,9 +7,11 @@ import { errorText } from './api'
 const DEFAULT_INTERVAL_MS = 5_000
 
 /**
- * Reads a value while the component that creates it exists and the tab is visible. The next read
- * starts an interval after the last has ended, so slow nodes are not asked more often. After a failure
- * the last value stays. A change of the reactive state that `query` returns starts over.
+ * Polls a value while the component that creates it exists and the tab is visible.
+ *
+ * The next read starts one interval after the previous read has ended, so that slow nodes are not
+ * asked more often. After a failure, the last value is kept. When the reactive state that `query`
+ * returns changes, polling starts over.
  */
 export class Poll<Value, Query = void> {
   value = $state.raw<Value>()
@@ -33,7 +35,8 @@ export class Poll<Value, Query = void> {
 
   #start(read: () => Promise<Value>): () => void {
     let timer: ReturnType<typeof setTimeout> | undefined
-    // Only the latest read counts: an earlier one may predate a change.
+    // Only the result of the latest read is used, because an earlier read may have started before a
+    // change.
     let latest = 0
     const poll = async () => {
       clearTimeout(timer)

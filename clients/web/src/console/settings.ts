@@ -1,4 +1,5 @@
-// How each replicated setting is shown and edited. The cluster checks the bounds.
+// Describes how each replicated setting is shown and edited. The console does not check a value's
+// bounds, because the cluster does.
 
 import type { Schemas } from './api'
 import { formatDuration, formatSize, SIZE_UNITS, t, TIME_UNITS } from './text'
@@ -7,7 +8,10 @@ export type SettingName = keyof Schemas['ClusterSettings']
 export type Choice = boolean | Schemas['Policy']
 export type SettingValue = Choice | number | string
 
-/** A setting has `choices`, `units`, or neither if it is a text. With `erases`, a change can delete data for good. */
+/**
+ * A setting has either `choices` or `units`, or neither if it is free text. `erases` means that
+ * changing it can delete data permanently.
+ */
 interface Setting {
   choices?: Choice[]
   units?: typeof TIME_UNITS | typeof SIZE_UNITS

@@ -23,7 +23,10 @@ export const formatTime = (at: string | number) => times.format(new Date(at))
 export const formatClockTime = (atMs: number) => clockTimes.format(atMs)
 export const formatMilliseconds = (ms: number) => t('quantity.millisecond', { count: ms })
 
-/** Returns the largest of the ascending `units` whose size passes `fits`, or else the smallest. */
+/**
+ * Returns the largest unit whose size satisfies `fits`, or the smallest unit if none does. `units`
+ * must be in ascending order.
+ */
 export function largestUnit<Unit extends string>(
   units: Record<Unit, number>,
   fits: (size: number) => boolean,

@@ -4,11 +4,17 @@ import type { Schemas } from './api'
 
 type Report = Schemas['NodeReport']
 
-/** Rates and percentiles cover this much time, so that a few messages make a steady line. */
+/**
+ * Rates and percentiles are computed over a window of this length, so that even a few messages make
+ * a steady line.
+ */
 const WINDOW_MS = 5_000
 /** How long points are kept. */
 export const HISTORY_MS = 300_000
-/** Lines are not drawn across a longer time without reports, as in a hidden tab. */
+/**
+ * If there are no reports for longer than this, as in a hidden tab, the lines are not drawn across
+ * the gap.
+ */
 const GAP_MS = 10_000
 
 /** Rates are per second and latencies in milliseconds. A value is absent if it is unknown. */
@@ -25,7 +31,7 @@ export interface Point {
   byNode: Map<number, Traffic>
 }
 
-/** Returns `points` without the expired ones, and with one for `reports`. */
+/** Returns `points` with the expired points removed, and a new point for `reports` appended. */
 export function appendPoint(points: Point[], atMs: number, reports: Report[]): Point[] {
   const kept = points.filter((point) => point.atMs > atMs - HISTORY_MS && point.atMs < atMs)
   const last = kept.at(-1)
@@ -45,7 +51,10 @@ export function appendPoint(points: Point[], atMs: number, reports: Report[]): P
   ]
 }
 
-/** A node that has restarted counts from 0 again. */
+/**
+ * Whether `then` is an earlier report whose counters can be subtracted from those of `now`. They
+ * cannot if the node has restarted in between, because it then counts from 0 again.
+ */
 const precedes = (then: Report, now: Report) =>
   then.nowMs < now.nowMs &&
   then.messagesSent <= now.messagesSent &&

@@ -14,7 +14,7 @@
     close: () => void
     /** Prevents confirming, for example until a password is entered. */
     disabled?: boolean
-    /** The action destroys nothing, so its button is not a warning. */
+    /** Set if the action destroys nothing, so that its button is not styled as a warning. */
     harmless?: boolean
     children: Snippet
   }

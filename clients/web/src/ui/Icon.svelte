@@ -62,7 +62,10 @@
     failed: 'M12 21a9 9 0 1 0 0-18 9 9 0 0 0 0 18zM12 7.5v5.5M12 16.5h.01',
   }
   export type Name = keyof typeof PATHS
-  /** These point along the direction of writing. */
+  /**
+   * The icons that point in the direction of writing, and so are mirrored in right-to-left
+   * languages.
+   */
   const DIRECTIONAL: Name[] = ['back', 'send', 'reply', 'forward']
 </script>
 

@@ -5,7 +5,7 @@
   export interface MenuItem {
     label: string
     icon?: Name
-    /** It destroys something. */
+    /** Whether the item's action destroys something. */
     isDangerous?: boolean
     /** Runs after the menu has closed. */
     run(): void
@@ -14,7 +14,7 @@
   /** A round button in the row at the top of a menu. It shows its `icon` or its `emoji`, and not its label. */
   export interface MenuShortcut extends MenuItem {
     emoji?: string
-    /** Makes it a button that is on or off. */
+    /** If set, the shortcut is a toggle button, and this is its state. */
     isChecked?: boolean
   }
 </script>
@@ -45,7 +45,7 @@
     const at = buttons.indexOf(event.target as HTMLButtonElement)
     const forwards = getComputedStyle(event.currentTarget).direction === 'rtl' ? -1 : 1
     const isInRow = at < shortcuts.length
-    // The row counts as one line for the vertical arrows.
+    // The row of shortcuts counts as a single line for the up and down arrow keys.
     const lineAbove = at === shortcuts.length && at > 0 ? 0 : at - 1
     const next = {
       ArrowDown: isInRow ? shortcuts.length : at + 1,

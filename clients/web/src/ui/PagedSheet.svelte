@@ -5,7 +5,10 @@
 <script lang="ts" module>
   import { createContext } from 'svelte'
 
-  /** `row` is the button that opened the page, and gets the focus back. */
+  /**
+   * The page that is open in the sheet. `row` is the button that opened it, which gets the focus
+   * back when the page closes.
+   */
   interface OpenPage {
     title: string
     row: HTMLElement

@@ -20,7 +20,7 @@
     anchor: Anchor
     label: string
     placement?: Placement
-    /** The name by which an application's style sheet selects it. */
+    /** The CSS part name by which an application's style sheet can select the popup. */
     part: string
     close: () => void
     children: Snippet
@@ -29,7 +29,10 @@
   /** The gap to the edges of the screen. */
   const padding = 8
   let dialog: HTMLDialogElement
-  /** The press that opened the popup also ends on the backdrop, and must not close it. */
+  /**
+   * A click on the backdrop closes the popup only if the press also started there. Otherwise the
+   * press that opened the popup, which ends on the backdrop, would close it again.
+   */
   let pressStartedOnBackdrop = false
 
   /** Closes the popup and restores the focus at once, so that the caller can move it elsewhere. */
@@ -45,7 +48,8 @@
   }
 
   onMount(() => {
-    // The anchor may disappear meanwhile, as a message does when it is deleted, so its place is kept.
+    // Remember the anchor's position, because the anchor may disappear while the popup is open, as
+    // a message does when it is deleted.
     let place =
       anchor instanceof Element ? anchor.getBoundingClientRect() : new DOMRect(anchor.x, anchor.y)
     const element = anchor instanceof Element ? anchor : undefined

@@ -15,7 +15,8 @@
   const pages = getPages()
   let row = $state<HTMLElement>()
 
-  // A page can disappear while it is open, for example when the user loses a role.
+  // Close this page if its component is removed while it is open, for example because the user has
+  // lost a role.
   $effect(() => {
     const own = row
     return () => {

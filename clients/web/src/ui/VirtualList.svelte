@@ -7,12 +7,18 @@
     items: Item[]
     keyOf: (item: Item) => string
     rowHeightEm: number
-    /** The ancestor that scrolls. The list notices changes in the size of its children. */
+    /**
+     * The ancestor element that scrolls. The list reacts when the children of that element change
+     * in size.
+     */
     scroller: HTMLElement | undefined
     label?: string
     /** `items` is only the start of the list. */
     hasMore?: boolean
-    /** Called when the end comes into view, and again only after `items` has changed in length. */
+    /**
+     * Called when the end of the list comes into view. It is not called again until the length of
+     * `items` has changed.
+     */
     onNearEnd?: () => void
     row: Snippet<[Item]>
   }
@@ -40,7 +46,8 @@
 
   function onKeydown(event: KeyboardEvent & { currentTarget: HTMLElement }) {
     const { key, currentTarget: item, altKey, ctrlKey, metaKey } = event
-    // The neighbours of the focused row are always rendered.
+    // The sibling elements are the adjacent rows, because the neighbours of the focused row are
+    // always rendered.
     const next = { ArrowDown: item.nextElementSibling, ArrowUp: item.previousElementSibling }[key]
     if (!next || altKey || ctrlKey || metaKey) return
     event.preventDefault()
@@ -48,7 +55,8 @@
   }
 
   function measure() {
-    // A hidden list keeps its rows, and so its place.
+    // Do not measure while the list is hidden. It then keeps its rendered rows, and therefore its
+    // scroll position.
     if (!scroller?.clientHeight) return
     const top = scroller.getBoundingClientRect().top - list.getBoundingClientRect().top
     const start = Math.floor(top / rowHeightPx())
@@ -58,7 +66,8 @@
 
   $effect(() => {
     if (!scroller) return
-    // The browser would anchor to what follows the list, and so scroll past every page that loads.
+    // Turn off scroll anchoring. The browser would anchor to the content after the list, and so
+    // scroll past every page that loads.
     scroller.style.overflowAnchor = 'none'
     const sizes = new ResizeObserver(measure)
     for (const element of [scroller, ...scroller.children]) sizes.observe(element)

@@ -1,15 +1,21 @@
 // Lets the Escape key close the innermost thing that is open, and nothing else.
 //
-// The chat may be inside a dialog of the application's, which also closes on Escape. Some dialog
-// libraries listen on the document while the event is on its way down, so a handler on our own menu
-// would come too late. One listener on the window therefore calls the handlers of all components.
+// The chat may be inside one of the application's dialogs, which also closes on Escape. Some dialog
+// libraries listen on the document in the capture phase, so a handler on our own menu would run too
+// late. A single capturing listener on the window therefore calls the handlers of all components.
 
 import type { Attachment } from 'svelte/attachments'
 
-/** Closes something. If nothing is open it returns exactly `false`, which passes the key outwards. */
+/**
+ * A handler that closes something. If it has nothing to close, it returns exactly `false`, which
+ * passes the key on to the enclosing handlers.
+ */
 type Dismiss = (event: KeyboardEvent) => unknown
 
-/** `undefined` stands for a modal dialog, which the browser closes. */
+/**
+ * The handler of each element. The value is `undefined` for a modal dialog, which the browser
+ * itself closes.
+ */
 const handlers = new Map<EventTarget, Dismiss | undefined>()
 
 function onKeydown(event: KeyboardEvent): void {
@@ -17,7 +23,8 @@ function onKeydown(event: KeyboardEvent): void {
   for (const target of event.composedPath().filter((target) => handlers.has(target))) {
     const dismiss = handlers.get(target)
     if (dismiss?.(event) === false) continue
-    // For a dialog, the default action is what closes it.
+    // Do not prevent the default action for a modal dialog, because that action is what closes the
+    // dialog.
     if (dismiss) event.preventDefault()
     return event.stopImmediatePropagation()
   }
@@ -34,8 +41,14 @@ function register(dismiss: Dismiss | undefined): Attachment {
   }
 }
 
-/** Calls `dismiss` when Escape is pressed inside the element, unless something further inside took it. */
+/**
+ * Calls `dismiss` when Escape is pressed inside the element, unless a more deeply nested element
+ * has handled the key.
+ */
 export const onEscape = (dismiss: Dismiss): Attachment => register(dismiss)
 
-/** For a modal `<dialog>`: the browser closes it, and what surrounds it does not see the key. */
+/**
+ * Attach this to a modal `<dialog>`. The browser then closes the dialog on Escape, and the elements
+ * around it do not see the key.
+ */
 export const containEscape: Attachment = register(undefined)

@@ -7,7 +7,7 @@ import { on } from 'svelte/events'
 export type Anchor = HTMLElement | { x: number; y: number }
 
 const LONG_PRESS_MS = 450
-/** A finger that moves further than this is not pressing. */
+/** If a finger moves further than this, the touch no longer counts as a long press. */
 const PRESS_TOLERANCE_PX = 10
 /** A swipe counts if it ends at least this far from its start. */
 const SWIPE_PX = 56
@@ -29,7 +29,10 @@ export function onContextMenu(
 ): Attachment<HTMLElement> {
   return (element) => {
     let press: { x: number; y: number; timer: ReturnType<typeof setTimeout> } | undefined
-    /** The finger that is down, or was last lifted, has opened the menu. */
+    /**
+     * Whether the current touch has opened the menu. If no finger is down, this refers to the last
+     * touch.
+     */
     let wasOpenedByTouch = false
     const cancel = () => {
       clearTimeout(press?.timer)
@@ -39,7 +42,7 @@ export function onContextMenu(
       on(element, 'contextmenu', (event) => {
         const hasSelection =
           !press && getSelection()?.containsNode(element, true) && String(getSelection()) !== ''
-        // Android reports a long press as this event too.
+        // Android also fires this event for a long press, which has already opened the menu.
         if (wasOpenedByTouch) return event.preventDefault()
         if (hasSelection || isWithin(event, except)) return
         const isTouch = press !== undefined
@@ -63,7 +66,7 @@ export function onContextMenu(
       }),
       on(element, 'pointerup', cancel),
       on(element, 'pointercancel', cancel),
-      // Lifting the finger must not click what is below it, which is now the menu.
+      // After a long press, the menu is under the finger. Lifting the finger must not click it.
       on(element, 'touchend', (event) => {
         if (wasOpenedByTouch && event.cancelable) event.preventDefault()
         wasOpenedByTouch = false
@@ -77,8 +80,10 @@ export function onContextMenu(
 }
 
 /**
- * Calls `done` after a finger has dragged the element along the direction of writing. Meanwhile the CSS variable
- * `--swipe` goes from 0 to 1, at which the swipe counts. The element needs `touch-action: pan-y`.
+ * Calls `done` after a finger has dragged the element along the direction of writing.
+ *
+ * During the drag, the CSS variable `--swipe` goes from 0 to 1. The swipe counts once it reaches 1.
+ * The element needs `touch-action: pan-y`.
  */
 export function onSwipe(
   isEnabled: () => boolean,

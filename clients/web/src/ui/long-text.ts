@@ -1,28 +1,48 @@
-// Bounds on the text that the browser lays out. The time for one block can grow with the square of
-// its length: 64 KiB that changes its direction or font at every character takes many seconds.
+// Limits on the text that the browser has to lay out.
+//
+// The layout time for one block element can grow with the square of its length. For example, 64 KiB
+// of text that changes its direction or font at every character takes many seconds.
 
-/** UTF-16 code units in one block element, and in what is shown of a text until the reader asks for more. */
+/**
+ * The most UTF-16 code units in one block element. It is also how much of a text is shown until the
+ * reader asks for more.
+ */
 export const BLOCK_LENGTH_MAX = 1_500
-/** More than one line of a preview can show. */
+/** The length at which a preview is cut. It is more than fits in the preview's single line. */
 export const PREVIEW_LENGTH_MAX = 200
-/** It is cheap and may be a link, so it can have a longer block to itself. */
+/**
+ * Matches a word of ASCII characters. Such a word is cheap to lay out and may be a link, so it is
+ * not split. It gets a block of its own, which may be longer than the usual limit.
+ */
 const ASCII_WORD = /^[!-~]{1,8000}/
-/** Code units after a position that decide whether a character ends there. */
+/**
+ * The number of code units after a position that are needed to decide whether a character ends
+ * there.
+ */
 const LOOKAHEAD = 2
 
 const graphemes = new Intl.Segmenter()
 
-/** Returns the start of the character at `index`, or `index` if that is the first character. */
+/**
+ * Returns the index at which the grapheme cluster that contains `index` starts. If that is the
+ * text's first cluster, returns `index` instead of 0.
+ */
 function boundaryAt(text: string, index: number): number {
   return graphemes.segment(text.slice(0, index + LOOKAHEAD)).containing(index)?.index || index
 }
 
-/** Cuts a text that has more than `length` code units between two characters, and appends an ellipsis. */
+/**
+ * If a text has more than `length` code units, cuts it at a character boundary and appends an
+ * ellipsis.
+ */
 export function shorten(text: string, length = PREVIEW_LENGTH_MAX): string {
   return text.length > length ? `${text.slice(0, boundaryAt(text, length))}…` : text
 }
 
-/** Returns the start of a text that fits one block. If it can, it ends after a line, or else after a word. */
+/**
+ * Returns as much of the start of a text as fits in one block. The cut is made at the end of a line
+ * if possible, or else at the end of a word.
+ */
 export function firstBlock(text: string): string {
   if (text.length <= BLOCK_LENGTH_MAX) return text
   const head = text.slice(0, BLOCK_LENGTH_MAX)

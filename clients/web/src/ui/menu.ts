@@ -1,4 +1,4 @@
-// Attachments that keep a menu on the screen.
+// Svelte attachments that keep a menu on the screen.
 
 import type { Attachment } from 'svelte/attachments'
 
@@ -6,8 +6,10 @@ import type { Attachment } from 'svelte/attachments'
 const EDGE_PX = 8
 
 /**
- * Scrolls a menu that is part of a list into view, when it opens and when its size changes. Observers
- * run in the order of their creation, so this one has the last word over a log that follows its end.
+ * Scrolls a menu that is part of a list into view, when it opens and when its size changes.
+ *
+ * The message log has its own resize observer, which keeps it scrolled to its end. Observers run in
+ * the order of their creation, so this one runs after the log's and overrides it.
  */
 export const revealMenu: Attachment<HTMLElement> = (menu) => {
   const sizes = new ResizeObserver(() =>
@@ -17,7 +19,10 @@ export const revealMenu: Attachment<HTMLElement> = (menu) => {
   return () => sizes.disconnect()
 }
 
-/** Limits a popup that opens upwards to the room above it in its pane, which a phone's keyboard makes small. */
+/**
+ * Limits the height of a popup that opens upwards to the space above it in its pane. That space is
+ * small while a phone's keyboard is open.
+ */
 export const fitAbove: Attachment<HTMLElement> = (popup) => {
   const fit = () => {
     const paneTop = popup.closest('section')?.getBoundingClientRect().top ?? 0

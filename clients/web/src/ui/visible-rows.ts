@@ -10,8 +10,10 @@ export interface RowRange {
 }
 
 /**
- * Returns the indexes to render, in order. The focused row (-1 for none) stays, or scrolling would
- * lose the focus, and so do its neighbours, to which the Tab key moves.
+ * Returns the indexes to render, in order.
+ *
+ * The focused row (-1 for none) is always included, because scrolling would otherwise lose the
+ * focus. Its neighbours are included too, because the Tab key moves to them.
  */
 export function renderedIndexes(count: number, visible: RowRange, focused: number): number[] {
   const indexes = new Set(focused < 0 ? [] : [focused - 1, focused, focused + 1])
@@ -21,8 +23,11 @@ export function renderedIndexes(count: number, visible: RowRange, focused: numbe
 }
 
 /**
- * Returns by how many rows the content at index `start` moved when the keys changed. It asks three
- * rows and takes the median, because one of them may itself have jumped to the top.
+ * Returns by how many rows the content at index `start` moved when the row keys changed from
+ * `before` to `after`.
+ *
+ * It takes the median over three rows, because one of them may itself have jumped to the top of the
+ * list.
  */
 export function shiftAt(start: number, before: string[], after: string[]): number {
   const shifts = before

@@ -1,5 +1,7 @@
-// The console and the demo's links in Chromium, on one `synod demo`. The pages are those embedded in
-// the binary, under the nodes' own content security policy. The tests run in order: the last kill nodes.
+// Tests the console and the demo's links in Chromium, against one `synod demo`.
+//
+// The pages are those embedded in the binary, served under the nodes' own content security policy.
+// The tests must run in order, because the last ones kill nodes.
 
 import assert from 'node:assert/strict'
 import { after, before, describe, test } from 'node:test'
@@ -15,7 +17,10 @@ describe('the console', { timeout: 600_000 }, () => {
   let demo
   /** The console at node 1, in a browser that trusts the nodes' certificates. */
   let page
-  /** The console from the demo's link, in a browser that does not. */
+  /**
+   * The console opened from the demo's link, in a browser that does not trust the nodes'
+   * certificates.
+   */
   let linked
   const profiles = []
 
@@ -51,7 +56,9 @@ describe('the console', { timeout: 600_000 }, () => {
     }
   }
 
-  /** Clicks an action, checks that the question names its object, and confirms. */
+  /**
+   * Clicks an action's button, checks that the confirmation dialog names `object`, and confirms.
+   */
   async function act(within, action, object) {
     await button(action, within).click()
     await sees(object, dialog())
@@ -161,7 +168,8 @@ describe('the console', { timeout: 600_000 }, () => {
       await sees(/^synod_sk_/, dialog())
       await inspect('secret')
       await button('Close').click()
-      // The browser hides a dialog at once, and tells the page in a later task.
+      // Wait until the dialog is removed. The browser hides a dialog at once, but only notifies the
+      // page in a later task.
       await page.locator('dialog').waitFor({ state: 'detached' })
       await sees('users, messages, events', row('billing'))
       assert.doesNotMatch(await page.content(), /synod_sk_/)
@@ -400,7 +408,8 @@ describe('the console', { timeout: 600_000 }, () => {
         .getByRole('row', { name: /^Shard 1 / })
         .getByText('Moving to 1', { exact: true })
       await open('Shards', linked)
-      // With two nodes left, a shard has one voter. That of shard 1 is to be node 1, so its move cannot finish.
+      // With two nodes left, each shard has one voter. Shard 1's voter is supposed to move to node
+      // 1, which is unreachable, so the move cannot finish.
       await demo.synod('node', 'decommission', '2')
       await Promise.all([shows('Leader', 'Moving out', 'Unreachable'), badge.waitFor()])
       await inspect('move', linked)

@@ -4,7 +4,10 @@
   import { getPeople } from '../people/people.svelte'
 
   interface Props {
-    /** A user's id. Without it, `name` is a group's title. */
+    /**
+     * The id of the user whose avatar this is. If it is not set, the avatar is a group's, and
+     * `name` is the group's title.
+     */
     user?: string | undefined
     name?: string
     group?: boolean

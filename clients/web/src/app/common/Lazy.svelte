@@ -7,7 +7,7 @@
 
   interface Props {
     source: LazyModule<Module>
-    /** Called when the user has seen that the module cannot be fetched. */
+    /** Called after the user has been shown that the module cannot be fetched. */
     close: () => void
     children: Snippet<[Module]>
   }

@@ -6,7 +6,7 @@
   interface Props {
     who?: string
     what: string
-    /** Draws it as a warning, which a message's own text cannot imitate. */
+    /** Draws the preview in a warning style, which a message's own text cannot imitate. */
     isWarning?: boolean
   }
   const { who = '', what, isWarning = false }: Props = $props()

@@ -21,7 +21,7 @@
     label?: string
     /** Users who are not offered, such as the members of a group. */
     exclude?: string[]
-    /** It is the first field of its dialog. */
+    /** Whether the field takes the focus. Set it if the picker is the first field of its dialog. */
     autofocus?: boolean
   }
   let {
@@ -34,7 +34,7 @@
   const DEBOUNCE_MS = 250
   const OPTIONS_MAX = 20
   const SUGGESTIONS_MAX = 4
-  /** The most pasted ids that are looked up at once. The others stay in the field. */
+  /** The most pasted ids that are looked up at once. Any further ids stay in the field. */
   const PASTED_MAX = 100
 
   const id = $props.id()
@@ -82,7 +82,8 @@
     const timer = setTimeout(() => search(wanted), DEBOUNCE_MS)
     return () => clearTimeout(timer)
   })
-  // A form must not be submitted without a person whose name was typed but not chosen.
+  // Block the form's submission while the field has a name that was typed but not chosen. Otherwise
+  // that person would be left out.
   $effect(() => input.setCustomValidity(query ? t('picker.unfinished') : ''))
 
   async function search(wanted: string) {
@@ -99,7 +100,10 @@
     text = ''
     marked = undefined
   }
-  /** Chooses the whole ids in the field, which commas separate, and leaves the rest there. */
+  /**
+   * Selects the users whose complete ids are in the field, separated by commas. Any other text
+   * stays in the field.
+   */
   async function chooseTypedIds() {
     const typed = text
     const terms = typed.split(/[,;]/).map(toQuery).filter(Boolean)
@@ -121,7 +125,8 @@
   async function chooseActive() {
     if (!marked && /[,;]/.test(text)) return chooseTypedIds()
     const wanted = query
-    // The user with exactly this id, who may not be listed yet, precedes a contact with a similar name.
+    // The user with exactly this id takes priority over a contact with a similar name. That user
+    // may not be listed yet, so search first.
     if (!marked && !contacts.includes(wanted)) await search(wanted)
     if (wanted === query && options[active]) choose(options[active])
   }

@@ -3,7 +3,10 @@
   import type { Snippet } from 'svelte'
 
   const { name, children }: { name: string; children?: Snippet } = $props()
-  /** Svelte would take a literal tag for a slot of its own. */
+  /**
+   * The tag name is in a variable, because Svelte would treat a literal `slot` tag as one of its
+   * own slots.
+   */
   const SLOT = 'slot'
 </script>
 

@@ -1,5 +1,7 @@
-// Finds conversations by name. The most recent ones are matched in the page, at once and also offline.
-// The cluster searches the whole list.
+// Finds conversations by name.
+//
+// The most recent conversations are matched locally in the browser, which is immediate and works
+// offline. The cluster searches the whole list.
 
 import { direct, isValidId, type Conversation, type FoundConversations } from '@synod/sdk'
 import type { Chat } from '../chat.svelte'
@@ -8,14 +10,14 @@ import { observe } from './observe'
 
 const DEBOUNCE_MS = 300
 
-/** Create it while a component initialises. */
+/** A search for conversations by name. It must be created while a component initialises. */
 export class ConversationSearch {
   readonly #chat: Chat
   readonly #query: () => string
   readonly #snapshot = $derived.by(() =>
     observe(this.#chat.client.inbox.list({ tag: this.#chat.host.tag })),
   )
-  /** The cluster's pages so far, as one result. */
+  /** The result pages that the cluster has returned so far, merged into one result. */
   #found = $state.raw<FoundConversations>()
   #isAsking = $state(false)
   /** Counts the queries, so that the answer to an earlier one is dropped. */
@@ -24,7 +26,7 @@ export class ConversationSearch {
   constructor(chat: Chat, query: () => string) {
     this.#chat = chat
     this.#query = query
-    // The page knows a short list whole.
+    // Ask the cluster only if the browser does not already have the whole list.
     const isNeeded = $derived(query() !== '' && this.#snapshot().hasMore)
     $effect(() => {
       void [query(), chat.host.tag]
@@ -38,7 +40,9 @@ export class ConversationSearch {
     })
   }
 
-  /** The conversations that the page matches by itself, most recently active first. */
+  /**
+   * The conversations that are matched locally, without the cluster, most recently active first.
+   */
   get recent(): Conversation[] {
     return this.#snapshot().conversations
   }
@@ -55,13 +59,14 @@ export class ConversationSearch {
     return this.#found.next !== null || this.#found.incomplete
   }
 
-  /** All of `recent` for an empty query. */
+  /** The conversations that match the query. For an empty query, these are all of `recent`. */
   readonly matches = $derived.by(() => {
     const query = this.#query()
     if (!query) return this.recent
     // eslint-disable-next-line svelte/prefer-svelte-reactivity -- It is local to this function.
     const found = new Map(this.#found?.conversations.map((row) => [row.id, row]))
-    // The rows of `recent` stay current, and the cluster's do not.
+    // If a conversation is in both `recent` and the cluster's result, use the row from `recent`. It
+    // is kept up to date, and the cluster's row is not.
     const recent = this.recent.filter(
       (row) => found.delete(row.id) || containsText(this.#chat.titles.searchable(row), query),
     )
@@ -93,7 +98,10 @@ export class ConversationSearch {
     }
   }
 
-  /** The cluster searches display names. Where rows also show ids, a whole id finds its user too. */
+  /**
+   * Finds a direct conversation by the other user's complete id. The cluster searches only display
+   * names. But if the interface shows user ids, searching for an id should work too.
+   */
   async #findByUserId(id: string): Promise<Conversation | undefined> {
     const { client, people } = this.#chat
     if (!people.showsIds || !isValidId(id)) return undefined

@@ -35,12 +35,15 @@
   interface Props {
     chat: Chat
     conversation: Conversation
-    /** The messages of its log, among which it finds the one to quote or to edit. */
+    /**
+     * The messages of the log that the composer belongs to. The composer searches them for the
+     * message that is being quoted or edited.
+     */
     messages: Message[]
     replying: Message | undefined
     editing: Message | undefined
     sent: () => void
-    /** The root of the thread that it writes to. */
+    /** The `seq` of the root of the thread that the composer writes to. */
     thread?: number
   }
   let {
@@ -53,24 +56,36 @@
     thread,
   }: Props = $props()
   const TEXT_BYTES_MAX = 64 << 10
-  /** Marks a key that an input method handled. Safari clears `isComposing` before the last one. */
+  /**
+   * The `keyCode` of a key press that an input method editor (IME) handled. Checking `isComposing`
+   * is not enough, because Safari clears it before the last key press of a composition.
+   */
   const IME_KEY_CODE = 229
 
-  /** Blur and unmount handlers run when `conversation` is already another one, or none. */
+  /**
+   * The peer is captured once, because by the time that the blur and unmount handlers run,
+   * `conversation` is already a different one or undefined.
+   */
   const peer = untrack(() => conversation.peer)
   const threadKey = untrack(() => thread && `${conversation.id} ${thread}`)
   const threadDraft = untrack(() =>
     threadKey ? chat.current.threadDrafts.get(threadKey) : undefined,
   )
   let text = $state(untrack(() => (threadKey ? (threadDraft?.text ?? '') : conversation.draft)))
-  /** The `seq` of the message that a restored draft answers, which may be too old to be in the log; 0 for none. */
+  /**
+   * The `seq` of the message that a restored draft replies to, or 0 for none. That message may be
+   * too old to be in the log.
+   */
   let restoredReplyTo = $state(
     untrack(() => (threadKey ? threadDraft?.replyTo : conversation.draftReplyTo) ?? 0),
   )
   const replyTo = $derived(replying?.seq ?? restoredReplyTo)
   /** The files that the stored draft has; undefined until they have been read. */
   let savedFiles = $state.raw<FileToSend[]>()
-  /** The restored text, with its mentions as user ids, until the user changes it. Members and names may load later. */
+  /**
+   * The text of the restored draft, with its mentions as user ids. It is kept until the user
+   * changes the text, because the members and names that the mentions need may load later.
+   */
   let restored = $state(untrack(() => text))
   /** The text that was set aside while a message is being edited. */
   let draftBeforeEdit: string | undefined
@@ -95,7 +110,10 @@
   const tooLong = $derived(
     text.length * 3 > TEXT_BYTES_MAX && new TextEncoder().encode(text).length > TEXT_BYTES_MAX,
   )
-  /** An encrypted edit carries only the text. */
+  /**
+   * Whether messages are sent encrypted. This matters for edits, because an encrypted edit can
+   * change only the text.
+   */
   const isEncrypted = $derived(
     conversation.encrypted === true || conversation.encryptionRequested === true,
   )
@@ -127,7 +145,8 @@
     restoredReplyTo = 0
   })
 
-  // The text of a message that is gone must not stay on the screen.
+  // Stop quoting or editing a message that has been deleted or has expired, so that its text does
+  // not stay on the screen.
   $effect(() => {
     const isGone = ({ seq }: Message) =>
       seq < conversation.first || messages.some((other) => other.seq === seq && other.deleted)
@@ -144,10 +163,11 @@
       area.focus({ preventScroll: true })
     restoring = restoreFiles().finally(() => (restoring = undefined))
     return () => {
-      // A note that was neither sent nor discarded stays with the draft.
+      // A voice note that was neither sent nor discarded is saved with the draft.
       if (voiceNote) files.items = [...files.items, voiceNote]
       if (saveTimer || voiceNote) saveDraft()
-      // Large pictures take a moment to prepare, and the user may already be elsewhere.
+      // Large pictures take a moment to prepare, and the user may leave the conversation before
+      // that is done. Save them to the draft once they are ready.
       if (files.isPreparing) void files.prepared().then(saveFiles)
     }
   })
@@ -171,7 +191,8 @@
       chat.current.threadDrafts.set(threadKey, { ...draft, files: files.items })
       return
     }
-    // Another tab may have stored a text meanwhile, which only a change in this one replaces.
+    // Store the text only if it changed in this tab, so that a text that another tab stored in the
+    // meantime is not overwritten needlessly.
     store(draft.text === savedText ? { replyTo } : draft)
     savedText = draft.text
     if (savedFiles !== undefined && files.items !== savedFiles) saveFiles()
@@ -184,7 +205,8 @@
   }
   function store(parts: Partial<Draft>) {
     chat.client.inbox.saveDraft(peer, parts).catch(() => {
-      // The storage is full or closed. Sending reports that.
+      // The storage is full or closed. Ignore that here, because the user sees the error when they
+      // send the message.
     })
   }
 
@@ -194,7 +216,10 @@
     saveTimer = setTimeout(saveDraft, 400)
     if (!editing && conversation.kind !== 'channel') chat.client.setTyping(peer)
   }
-  /** A reply joins the thread of the message that it answers, or starts one there. */
+  /**
+   * Returns the thread for a reply. A reply joins the thread of the message that it answers. If
+   * that message is in no thread, it becomes the root of a new one.
+   */
   function threadOf(repliedTo: Message | undefined) {
     if (!chat.access.shows('thread')) return undefined
     return thread ?? repliedTo?.thread ?? (replyTo || undefined)
@@ -206,7 +231,8 @@
   async function send(event?: Event) {
     event?.preventDefault()
     if (restoring) await restoring
-    // The user should see why a file was refused before the rest is sent.
+    // Wait for the files that are still being prepared. If one is refused, do not send yet, so that
+    // the user sees why before the rest of the message is sent.
     if (files.isPreparing && !editing && !(await files.prepared())) return
     if (empty || tooLong) return
     clearTimeout(saveTimer)
@@ -224,7 +250,8 @@
     names.clear()
     problem = ''
     cancel()
-    // Sending clears a conversation's draft only outside a thread.
+    // The SDK does not clear the conversation's draft when a message is sent to a thread. In that
+    // case, save the now empty draft here.
     if (!edited && options.thread) saveDraft()
     else if (!edited) savedText = ''
     stopTyping()
@@ -252,7 +279,10 @@
       text = edited || !text ? body : `${body}\n${text}`
     }
   }
-  /** An edit of the text alone is queued. One that changes the mentions needs a connection. */
+  /**
+   * Saves an edit. An edit that changes only the text is queued, so it works offline. An edit that
+   * changes the mentions needs a connection.
+   */
   function saveEdit(message: Message, body: string): Promise<void> {
     const mentions = isEncrypted
       ? undefined
@@ -261,7 +291,10 @@
       ? chat.client.messages.update(message, { text: body, mentions })
       : chat.client.messages.edit(message, body)
   }
-  /** Ends an edit, which brings back the draft with its quote, or else removes the quote. */
+  /**
+   * Cancels an edit, which brings back the draft with its quote. If no edit is in progress, this
+   * removes the quote instead.
+   */
   function cancel() {
     if (!editing) {
       replying = undefined
@@ -302,7 +335,10 @@
     cancel()
     return wasBusy
   }
-  /** Sends a voice note by itself. If that fails, it becomes a file of the next message. */
+  /**
+   * Sends a voice note as a message of its own. If that fails, the note is attached to the next
+   * message instead.
+   */
   async function sendVoiceNote(note: FileToSend | undefined) {
     if (matchMedia('(hover: hover)').matches) focus()
     if (!note) return

@@ -17,7 +17,10 @@
   let tray: HTMLElement
   let isDragging = $state(false)
 
-  /** An event belongs to this composer unless it happened in another pane, which may have its own. */
+  /**
+   * Whether this composer should handle an event. It does unless the event happened in another
+   * pane, which may have its own composer.
+   */
   function isMine({ target, defaultPrevented }: Event): boolean {
     const pane = target instanceof Element ? target.closest(PANES) : null
     return !defaultPrevented && (!pane || pane === tray.closest(PANES))
@@ -32,7 +35,8 @@
   }
   function onPaste(event: ClipboardEvent) {
     const data = event.clipboardData
-    // Office programs put a picture of the copied text on the clipboard too.
+    // Treat pasted rich text as text even if it comes with a file. Office programs also put a
+    // picture of the copied text on the clipboard.
     const isRichText = data?.types.includes('text/html') && data.getData('text/plain').trim() !== ''
     if (!data?.files.length || isRichText || !isMine(event)) return
     event.preventDefault()
@@ -57,7 +61,8 @@
     if (!rootOf(tray).contains(relatedTarget as Node | null)) isDragging = false
   }
 
-  // Files that are pasted or dropped outside a custom element belong to the application.
+  // When the chat is a custom element, files that are pasted or dropped outside that element are
+  // left to the application.
   $effect(() => {
     const root = rootOf(tray) as Document
     const removers = [

@@ -16,18 +16,27 @@
     text,
     isEncrypted,
   }: { chat: Chat; peer: Peer; text: string; isEncrypted: boolean } = $props()
-  /** An address that is still being typed is not fetched. */
+  /**
+   * A preview is fetched only after typing has paused for this long, so that an incomplete address
+   * is not fetched.
+   */
   const PAUSE_MS = 600
   const url = $derived(linksIn(text)[0])
   let made = $state.raw<LinkPreview>()
-  /** The links for which the user has asked for a preview, has removed it, and was told that there is none. */
+  /**
+   * Each of these three holds a link: the one whose preview the user has requested, the one whose
+   * preview the user has removed, and the one for which no preview was found.
+   */
   let requested = $state('')
   let removed = $state('')
   let failed = $state('')
   const preview = $derived(made?.url === url && removed !== url ? made : undefined)
   const isWanted = $derived(url !== removed && (!isEncrypted || url === requested))
 
-  /** Returns the preview for the message that is being sent, and starts afresh. */
+  /**
+   * Returns the preview for the message that is being sent, and resets the tray for the next
+   * message.
+   */
   export function take(): LinkPreview | undefined {
     const taken = preview
     made = undefined

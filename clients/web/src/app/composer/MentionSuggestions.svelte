@@ -20,7 +20,7 @@
     caret: number | undefined
     names: MentionNames
     disabled: boolean
-    /** An edit cannot add `@all`. */
+    /** Whether a message is being edited. An edit cannot add `@all`. */
     isEditing: boolean
   }
   const { chat, conversation, area, text, caret, names, disabled, isEditing }: Props = $props()
@@ -29,7 +29,12 @@
   let fetched = $state.raw<string[]>()
   const groupId = $derived(conversation.peer.name)
   const conversationId = $derived(conversation.id)
-  /** Recent senders come first. They stand in for the members offline, and in a channel, which lists only its owners and admins. */
+  /**
+   * The members to suggest, with recent senders first.
+   *
+   * Recent senders also stand in for the member list when that is incomplete: while offline, and in
+   * a channel, whose member list has only the owners and admins.
+   */
   const members = $derived.by(() => {
     const senders = (chat.current.view?.messages ?? []).map(({ sender }) => sender).reverse()
     if (conversation.kind === 'channel') return [...new Set([...senders, ...(fetched ?? [])])]
@@ -37,7 +42,7 @@
     return [...new Set([...senders.filter((user) => current.has(user)), ...current])]
   })
   const typed = $derived(caret === undefined || disabled ? undefined : mentionQuery(text, caret))
-  /** A member may have the id `all`, and is then the one who is meant. */
+  /** If a member has the id `all`, then `@all` means that member instead of everyone. */
   const mayMentionAll = $derived(
     !isEditing && chat.access.can(conversation, 'mention_all') && !members.includes(EVERYONE),
   )
@@ -53,7 +58,10 @@
   const offersAll = $derived(
     mayMentionAll && typed !== undefined && EVERYONE.startsWith(typed.query),
   )
-  /** `@all` comes last, so that nobody notifies everyone by accident, unless it is typed in full. */
+  /**
+   * The suggestions. `@all` comes last unless it is typed in full, so that nobody notifies everyone
+   * by accident.
+   */
   const options = $derived.by(() => {
     if (!offersAll) return people
     return typed?.query === EVERYONE ? [EVERYONE, ...people] : [...people, EVERYONE]
@@ -64,13 +72,15 @@
     if (!chat.connection.online) return
     let isCurrent = true
     let isFetching = true
-    // A change is applied, or each join would make every member fetch the whole group.
+    // Apply membership changes to the fetched list. Otherwise each join would make every member
+    // fetch the whole group again.
     const changes: Change[] = []
     chat.client.groups
       .get(groupId)
       .then(
         (group) => {
-          // The response may predate the changes that arrived meanwhile.
+          // Apply the changes that arrived during the request, because the response may not include
+          // them.
           if (isCurrent)
             fetched = changes.reduce(
               applyChange,
@@ -102,7 +112,7 @@
     return mentionedIn(body, members).slice(0, MENTIONS_MAX)
   }
 
-  /** Returns whether `body` mentions everyone, and the user may do that. */
+  /** Returns whether `body` mentions everyone and the user is allowed to do that. */
   export function mentionsAll(body: string): boolean {
     return mayMentionAll && mentionedIn(body, [EVERYONE]).length > 0
   }

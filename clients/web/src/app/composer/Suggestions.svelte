@@ -11,19 +11,25 @@
   interface Props {
     area: HTMLTextAreaElement | undefined
     label: string
-    /** The index at which the word starts; undefined while no such word is being typed. */
+    /**
+     * The index at which the word to be completed starts. Undefined while no such word is being
+     * typed.
+     */
     start: number | undefined
     options: Option[]
     /** Returns what replaces the word. */
     complete: (option: Option) => string
-    /** Returns whether the word is that option already, so that Enter sends the message. */
+    /**
+     * Returns whether the typed word already equals the option. In that case, Enter sends the
+     * message.
+     */
     isTyped?: (option: Option) => boolean
     row: Snippet<[Option]>
   }
   const { area, label, start, options, complete, isTyped, row }: Props = $props()
   const id = $props.id()
   let marked = $state.raw<Option>()
-  /** The `start` of the word whose list was closed. */
+  /** The `start` of the word for which the user closed the list of suggestions. */
   let dismissed = $state<number>()
   const isOpen = $derived(start !== undefined && start !== dismissed && options.length > 0)
   const active = $derived(Math.max(0, options.indexOf(marked!)))

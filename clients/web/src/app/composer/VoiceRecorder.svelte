@@ -12,12 +12,15 @@
 
   interface Props {
     chat: Chat
-    /** The bar is shown. */
+    /** Whether the recording bar is shown. */
     isRecording: boolean
     /** The note that the user has stopped recording, and can listen to. */
     stopped: FileToSend | undefined
     problem: string
-    /** Called when recording has ended; without a note if it was cancelled. */
+    /**
+     * Called with the note when recording has ended. `note` is undefined if the recording was
+     * cancelled.
+     */
     done: (note: FileToSend | undefined) => void
   }
   let {
@@ -53,7 +56,8 @@
     problem = ''
     try {
       const started = await recordVoice()
-      // The user may have left while the browser asked for the permission.
+      // The user may have left the conversation while the browser was asking for permission to use
+      // the microphone.
       if (isDestroyed) return started.cancel()
       recording = started
       elapsedMs = 0

@@ -3,7 +3,7 @@
 import { on } from 'svelte/events'
 import { rootOf } from '../../ui/root'
 
-/** Create it while a component initialises. */
+/** Tracks the caret's position. It must be created while a component initialises. */
 export class Caret {
   /** The index in the field's text; undefined while the field lacks the focus. */
   position = $state<number>()
@@ -15,7 +15,8 @@ export class Caret {
       const root = rootOf(field)
       const track = () =>
         (this.position = root.activeElement === field ? field.selectionEnd : undefined)
-      // The document does not see the focus move within a shadow root.
+      // Listen on the field's root node as well as on the document, because the document gets no
+      // event when the focus moves within a shadow root.
       const removers = [root, document].flatMap((target) =>
         ['input', 'focusin', 'click', 'selectionchange'].map((type) => on(target, type, track)),
       )

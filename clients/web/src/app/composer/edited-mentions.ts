@@ -4,8 +4,11 @@ import { MENTIONS_MAX, type Message } from '@synod/sdk'
 import { mentionedIn } from '../message/markup'
 
 /**
- * Returns the mentions of a message whose text becomes `text`, which names the members `named`; undefined
- * if they stay the same. A mention that the old text did not show was set by an application, and is kept.
+ * Returns the mentions of a message after its text is changed to `text`, or undefined if they stay
+ * the same. `named` lists the members that the new text names.
+ *
+ * If the message mentions a user whom its old text did not name, an application has set that
+ * mention. Such a mention is kept.
  */
 export function editedMentions(
   { text: oldText, mentions = [] }: Pick<Message, 'text' | 'mentions'>,

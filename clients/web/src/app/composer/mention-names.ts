@@ -1,4 +1,5 @@
-// A message mentions a user as `@id`. Where ids are not shown, the composer has `@name` in its place.
+// Converts mentions between the message's form, `@id`, and the composer's form. Where the interface
+// does not show ids, the composer uses `@name` instead.
 
 import { isValidId, MENTIONS_MAX } from '@synod/sdk'
 import type { People } from '../people/people.svelte'
@@ -8,7 +9,10 @@ export class MentionNames {
 
   constructor(private readonly people: Pick<People, 'showsIds' | 'nameOf'>) {}
 
-  /** Returns what to write after `@` for a user: the name, or the id if a namesake is mentioned already. */
+  /**
+   * Registers a mention of a user, and returns what to write after the `@`. That is the user's
+   * name, or their id if another user with the same name is already mentioned.
+   */
   add(user: string): string {
     const name = this.people.showsIds ? user : this.people.nameOf(user)
     if ((this.#idsByName.get(name) ?? user) !== user) return user
@@ -25,7 +29,10 @@ export class MentionNames {
     return replaceMentions(text, this.#idsByName)
   }
 
-  /** Converts a message's text to that of the composer, unless `toIds` could not undo that. */
+  /**
+   * Converts the `@id` mentions in a message's text to the composer's form. The text is left
+   * unchanged if `toIds` could not convert it back.
+   */
   toNames(text: string, mentions: string[] = []): string {
     this.clear()
     const named = replaceMentions(text, new Map(mentions.map((user) => [user, this.add(user)])))
@@ -35,7 +42,10 @@ export class MentionNames {
   }
 }
 
-/** Returns the words of a draft that may be mentioned ids. Unlike a message, a draft has no list of them. */
+/**
+ * Returns the words of a draft that may be the ids of mentioned users. They have to be guessed from
+ * the text, because a draft, unlike a message, has no list of mentions.
+ */
 export function mentionCandidates(draft: string): string[] {
   const words = draft.match(/(?<=(?<![A-Za-z0-9@/])@)[!-~]{0,254}[A-Za-z0-9]/g) ?? []
   return words.filter(isValidId).slice(0, MENTIONS_MAX)

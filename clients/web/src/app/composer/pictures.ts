@@ -1,8 +1,11 @@
 // Downscales photos and strips their metadata, such as place and time, before sending.
 
-/** A limit on the area, and not on the longer side, keeps a panorama sharp. */
+/**
+ * The most pixels in a photo that is sent. Limiting the area instead of the longer side keeps a
+ * panorama sharp.
+ */
 const PIXELS_MAX = 2560 * 1920
-/** Every browser's canvas can be this long. */
+/** The longest side that a canvas can have in every browser. */
 const SIDE_PX_MAX = 16_384
 const QUALITY = 0.85
 

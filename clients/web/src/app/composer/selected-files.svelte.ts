@@ -5,14 +5,14 @@ import { cleanFileName, formatSize } from '../format'
 import { t } from '../i18n'
 import { stripPhotoMetadata } from './pictures'
 
-/** The cluster's limit for one message. */
+/** The most files that the cluster allows in one message. */
 const FILES_MAX = 32
 
 export class SelectedFiles {
   items = $state.raw<FileToSend[]>([])
   /** Why files of the last selection were refused. */
   problems = $state.raw<string[]>([])
-  /** Selections that are still being checked and measured. */
+  /** The number of file selections that are still being checked and measured. */
   #preparing = $state(0)
   #queue = Promise.resolve(true)
 
@@ -48,7 +48,10 @@ export class SelectedFiles {
     })
   }
 
-  /** Resolves once the files added so far are in `items`, with whether all were accepted. */
+  /**
+   * Resolves once the files added so far have been prepared and put in `items`. The result is true
+   * if all of them were accepted.
+   */
   prepared(): Promise<boolean> {
     return this.#queue
   }
@@ -70,7 +73,7 @@ export class SelectedFiles {
   async #addOne(original: File, limit: number): Promise<string | undefined> {
     const name = cleanFileName(original.name)
     try {
-      // A dropped folder looks like a file until it is read.
+      // Try to read the file, because a dropped folder looks like a file until it is read.
       await (original.size > 0 ? original.slice(0, 1) : original).arrayBuffer()
       const file = await stripPhotoMetadata(original)
       if (file.size > limit) return t('files.tooLarge', { name, limit: formatSize(limit) })

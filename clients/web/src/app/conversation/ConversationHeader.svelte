@@ -29,7 +29,10 @@
       return t('header.members', { kind: conversation.kind, count: conversation.memberCount })
     return chat.connection.online ? formatPresence(chat.presence.of(peer.name)) : ''
   })
-  /** The state of an encrypted conversation is always shown, whatever is switched off. */
+  /**
+   * The lock icon of an encrypted conversation is always shown, whichever features the application
+   * has switched off.
+   */
   const showsLock = $derived(conversation.encrypted || conversation.encryptionRequested)
 </script>
 

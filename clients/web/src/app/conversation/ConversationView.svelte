@@ -21,11 +21,17 @@
   let composer = $state<Composer>()!
   let replying = $state.raw<Message | undefined>()
   let editing = $state.raw<Message | undefined>()
-  /** A URL or an application can name any group. This is its id while nothing is known of it. */
+  /**
+   * The id of the open group while nothing is known about it. This can happen because a URL or an
+   * application can name any group.
+   */
   const unknownGroup = $derived(
     conversation.peer.kind === 'group' && conversation.memberCount === 0 ? conversation.id : '',
   )
-  /** The header normally says this, below the title. */
+  /**
+   * Whether this view must show the offline status itself. The header normally shows it below the
+   * title, but the application may have hidden or replaced the header.
+   */
   const showsOffline = $derived(
     (chat.connection.showOffline || chat.connection.isUnavailable) &&
       (!chat.access.shows('header') || chat.host.fillsSlot?.('header')),
@@ -44,7 +50,8 @@
     conversation.peer.kind === 'group' && !conversation.left ? conversation.peer.name : '',
   )
 
-  // This stores the user's role and capabilities. After a failure, the stored ones apply.
+  // Fetch the group, which also stores the user's current role and capabilities. If that fails, the
+  // previously stored values apply.
   $effect(() => {
     if (groupId && chat.connection.online) chat.client.groups.get(groupId).catch(() => {})
   })

@@ -32,21 +32,30 @@
   let content: HTMLElement
   /** The log follows new messages. */
   let atBottom = $state(true)
-  /** No message up to here is unread. It is ahead of the conversation's read cursor. */
+  /**
+   * No message up to this seq is unread. This value can be ahead of the conversation's stored read
+   * cursor.
+   */
   let seen = $state(0)
-  /** The oldest message that was on the screen since the last jump. Earlier ones were skipped, and stay unread. */
+  /**
+   * The seq of the oldest message that has been on the screen since the last jump. The jump skipped
+   * any earlier messages, so they stay unread.
+   */
   let seenFrom = 0
-  /** The log has not found its first position yet. */
+  /** True until the log has settled on its initial scroll position. */
   let isOpening = true
   const openedAt = Date.now()
-  /** Scrolling to the newest message, which is not loaded yet. */
+  /** True while the log is scrolling to the newest message, and that message is not loaded yet. */
   let scrollingToEnd = false
   /** The last scroll position that was set or observed. */
   let lastScrollTop = 0
   const unread = $derived(Math.max(0, Math.min(conversation.unread, conversation.last - seen)))
   const capped = $derived(conversation.unreadCapped === true && unread === conversation.unread)
 
-  /** When the topmost message on the screen was sent, while the heading of its day is out of view. */
+  /**
+   * The time of the topmost message on the screen. It is only set while the heading of that
+   * message's day is scrolled out of view.
+   */
   let dayOnTop = $state<number>()
   const distanceToEnd = () => log.scrollHeight - log.scrollTop - log.clientHeight
   function scrollTo(top: number) {
@@ -79,7 +88,10 @@
       ? undefined
       : chat.current.view?.messages.find((message) => message.seq === seq)?.at
   }
-  /** Extends the window at an edge that is within `margin` pixels. That would cancel a jump in progress. */
+  /**
+   * Loads more messages if the viewport is within `margin` pixels of either end of the loaded
+   * window. It does nothing during a jump, because extending the window would cancel the jump.
+   */
   function loadMore(margin: number) {
     if (chat.current.targetSeq > 0 || scrollingToEnd || log.clientHeight === 0) return
     if (log.scrollHeight <= log.clientHeight) return chat.current.fill()
@@ -110,11 +122,15 @@
     showNewest()
   }
 
-  /** Returns the first unread message, unless it was skipped. The snapshot may predate what was just seen. */
+  /**
+   * Returns the first unread message, unless a jump has skipped it. It also checks `seen`, because
+   * the timeline's snapshot may not yet reflect what the user has just seen.
+   */
   function firstUnseen(): Message | undefined {
     const from = chat.current.view?.firstUnread
     if (from === undefined || from < seenFrom) return undefined
-    // The user has watched such an answer grow, so the log does not go back to its start.
+    // The user has already watched these streamed answers grow, so the log does not scroll back to
+    // their start.
     const watched = isOpening || !isOnScreen(log) ? [] : chat.current.streamed
     return chat.current.view?.messages.find((message) => {
       const { seq, sender, deleted } = message
@@ -122,7 +138,10 @@
       return isNew && !watched.includes(answerKey(message))
     })
   }
-  /** Scrolls towards the end, but not past the first unread message. Returns false if its divider must be rendered first. */
+  /**
+   * Scrolls towards the end, but not past the first unread message. Returns false, without
+   * scrolling, if the "new messages" divider must first be rendered above that message.
+   */
   function follow(): boolean {
     const first = firstUnseen()
     const element = first && shownMessages(log).find(({ seq }) => seq >= first.seq)?.element
@@ -150,7 +169,10 @@
 
   /** Scroll anchor: the first visible message stays in place when items are added or removed. */
   let anchor: { seq: number; top: number } | undefined
-  /** An unfinished answer fills the screen. Nothing above it moves, so the log needs no anchor. */
+  /**
+   * True while a streamed answer that is still being written fills the screen. Nothing above the
+   * answer moves, so the log needs no scroll anchor.
+   */
   let isInsideAnswer = false
   /** Restores the scroll position after the items changed. */
   function place() {
@@ -161,20 +183,24 @@
       atBottom = isOpening = false
       seenFrom = Infinity
       chat.current.targetSeq = 0
-      // `scrollIntoView` would also scroll the page around a custom element.
+      // Do not use `scrollIntoView`. When the chat is a custom element, that would also scroll the
+      // surrounding page.
       scrollTo(
         log.scrollTop + topOf(target) - topOf(log) - (log.clientHeight - target.offsetHeight) / 2,
       )
-      // This may run again before the anchor is measured anew, and the old one may have left the window.
+      // Anchor on the target now. This function may run again before the anchor is next measured,
+      // and the old anchor may have left the window.
       anchor = { seq: targetSeq, top: topOf(target) }
-      // The user steps through the matches from the search field.
+      // During a search, leave the focus in the search field, from which the user steps through the
+      // matches.
       if (!chat.current.isSearching) target.focus({ preventScroll: true })
       atBottom = chat.current.atEnd && distanceToEnd() < END_PX
     } else if (!atBottom && anchor && anchored) {
       scrollTo(log.scrollTop + topOf(anchored) - anchor.top)
     } else if (chat.current.targetSeq === 0 && (atBottom || !isInsideAnswer)) {
       if (!atBottom) {
-        // The window moved away, for example because another device read its messages.
+        // The anchor is no longer in the timeline's window, for example because the window moved
+        // after another device read these messages. Position the log as if it had just opened.
         atBottom = isOpening = true
         seenFrom = 0
       }

@@ -32,7 +32,10 @@
     return found && count === 0 && conversation.encrypted ? t('search.encryptedConversation') : ''
   })
 
-  /** Shows the match at `index`, and first fetches pages until there is one. */
+  /**
+   * Shows the match at `index`. If that match is not loaded yet, this first fetches more pages of
+   * results.
+   */
   async function show(index: number) {
     const { signal } = search
     isLoading = true

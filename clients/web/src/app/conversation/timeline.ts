@@ -13,7 +13,7 @@ import {
 import { formatDuration, formatList } from '../format'
 import { t } from '../i18n'
 
-/** Delivery state of an own message. */
+/** The delivery state of a message that this user sent. */
 export type DeliveryState =
   'queued' | 'paused' | 'sending' | 'sent' | 'delivered' | 'read' | 'failed'
 
@@ -29,7 +29,12 @@ export type TimelineItem =
       state: DeliveryState | undefined
       follows: boolean
       repliedTo: Message | undefined
-      /** It ends a run of messages that a backup may restore. The end is in view when a conversation opens at its newest message. */
+      /**
+       * Whether to show, after this message, the offer to restore messages from the key backup.
+       *
+       * It is set on the last message of a run that a backup may restore. The offer goes at the end
+       * of the run, because the end is in view when a conversation opens at its newest message.
+       */
       offersRecovery: boolean
     }
   | { kind: 'partial'; key: string; message: PartialMessage; own: boolean; follows: boolean }
@@ -44,7 +49,10 @@ export type TimelineItem =
 
 /** Consecutive messages of one sender within this time are grouped. */
 const GROUPING_WINDOW_MS = 5 * 60_000
-/** A note about more new members only counts the rest, since their names would have to be fetched. */
+/**
+ * The most new members that a note lists by name. Any others are only counted, because their names
+ * would have to be fetched.
+ */
 const LABELLED_MEMBERS_MAX = 20
 
 export interface TimelineInput extends Pick<
@@ -52,7 +60,7 @@ export interface TimelineInput extends Pick<
   'conversation' | 'messages' | 'changes' | 'partials' | 'pending' | 'hasNewer'
 > {
   me: string
-  /** Connected, so queued messages are being sent. */
+  /** Whether the client is connected, which means that queued messages are being sent. */
   online: boolean
   /** The message that follows the divider of new messages; 0 for none. */
   dividerSeq: number
@@ -62,7 +70,10 @@ export interface TimelineInput extends Pick<
   hidesChange?: (change: Change) => boolean
 }
 
-/** The most changes that are shown among the loaded messages. Any user can rename a group without end. */
+/**
+ * The most changes that are shown among the loaded messages. A limit is needed because any user can
+ * rename a group any number of times.
+ */
 const NOTES_MAX = 200
 
 export function timeline(input: TimelineInput): TimelineItem[] {
@@ -82,7 +93,7 @@ export function timeline(input: TimelineInput): TimelineItem[] {
   const items: TimelineItem[] = []
   const keys = new Set<string>()
   let before: Message | undefined
-  /** The changes before this message are shown. */
+  /** The changes before the message with this `seq` have already been added to the items. */
   let notedSeq: number | undefined
   let lastItem: Extract<TimelineItem, { kind: 'message' }> | undefined
   for (const message of messages) {
@@ -93,7 +104,8 @@ export function timeline(input: TimelineInput): TimelineItem[] {
         actor: labelOf(message.sender),
       })
       items.push({ kind: 'note', key: `at ${message.seq}`, text })
-      // Encryption begins again after a rewritten history, possibly with other devices.
+      // If the history was rewritten, encryption begins a second time, possibly with different
+      // devices. Announce those devices.
       if (message.newDevices)
         items.push({
           kind: 'note',
@@ -146,7 +158,8 @@ export function timeline(input: TimelineInput): TimelineItem[] {
       message.at - before.at < GROUPING_WINDOW_MS &&
       items.at(-1)?.kind === 'message'
     const state = own ? deliveryState(message.seq, conversation) : undefined
-    // Keying by id keeps the element when a queued message is stored, or a streamed answer ends.
+    // Keying by id keeps the same DOM element when a queued message is stored, or when a streamed
+    // answer ends.
     const byId = own ? keyOf(message.messageId) : answerKey(message)
     const key = keys.has(byId) ? `at ${message.seq}` : byId
     keys.add(key)
@@ -206,7 +219,13 @@ export function timeline(input: TimelineInput): TimelineItem[] {
   return items
 }
 
-/** A direct conversation's messages expire as deletions, which must not pile up as placeholders. */
+/**
+ * Whether a deleted message in a direct conversation was sent with a retention period, and so may
+ * simply have expired.
+ *
+ * In a direct conversation, expired messages arrive as deletions. The timeline must not fill up
+ * with a "deleted" placeholder for each of them.
+ */
 export function wasSetToDisappear(
   { seq }: Message,
   { conversation, changes }: Pick<TimelineInput, 'conversation' | 'changes'>,
@@ -220,12 +239,15 @@ export function wasSetToDisappear(
     : !!conversation.retention
 }
 
-/** A sender chooses its ids freely: the prefix keeps them apart from all other keys. */
+/**
+ * Returns the item key for a message id. A sender can choose any id, so the prefix keeps the key
+ * from colliding with other kinds of keys.
+ */
 function keyOf(messageId: string): string {
   return `id ${messageId}`
 }
 
-/** Returns what a streamed answer and the message that it becomes have in common. */
+/** Returns a key that is the same for a streamed answer and for the message that it becomes. */
 export function answerKey({ sender, messageId }: Pick<Message, 'sender' | 'messageId'>): string {
   return `from ${sender} ${messageId}`
 }

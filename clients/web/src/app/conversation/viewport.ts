@@ -1,6 +1,6 @@
 // Which messages of a scrolling log are on the screen. Their elements have the id `message-<seq>`.
 
-/** A message counts as seen although this much of its end is cut off. */
+/** A message counts as seen even if up to this many pixels of its end are cut off. */
 const TOLERANCE_PX = 8
 
 export interface ShownMessage {

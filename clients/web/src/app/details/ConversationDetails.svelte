@@ -21,7 +21,10 @@
   }: { chat: Chat; conversation: Conversation; close: () => void; openEncryption: () => void } =
     $props()
   const counterpart = $derived(counterpartOf(conversation))
-  /** Once it is on, the header has a lock that leads to the same dialog. */
+  /**
+   * Whether to offer turning encryption on. Once it is on, the entry is not needed, because the
+   * header then has a lock icon that opens the same dialog.
+   */
   const offersEncryption = $derived(
     !conversation.encrypted &&
       !conversation.encryptionRequested &&

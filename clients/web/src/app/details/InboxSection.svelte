@@ -10,15 +10,24 @@
   const levelGroup = $props.id()
   const { inbox } = $derived(chat.client)
   const { peer } = $derived(conversation)
-  /** It is a string, so that `chosen` is reset only when one of these values changes, and not by every new message. */
+  /**
+   * The stored values are combined into a string, so that `chosen` is reset only when one of them
+   * changes, and not by every new message.
+   */
   const stored = $derived.by(() => {
     const { pinned = false, archived = false } = conversation
     return JSON.stringify({ level: notificationLevel(conversation), pinned, archived })
   })
-  /** What the controls show. The store has a choice a moment after the click, and they must not jump back meanwhile. */
+  /**
+   * The values that the controls show. A choice reaches the store only a moment after the click,
+   * and the controls must not jump back in the meantime.
+   */
   let chosen: { level: ReturnType<typeof notificationLevel>; pinned: boolean; archived: boolean } =
     $derived(JSON.parse(stored))
-  /** Nobody is mentioned in a direct conversation. */
+  /**
+   * The notification levels to offer. `mentions` is left out in a direct conversation, where nobody
+   * is mentioned, unless it is already chosen.
+   */
   const levels = $derived(
     (['all', 'mentions', 'none'] as const).filter(
       (level) => level !== 'mentions' || peer.kind === 'group' || chosen.level === level,

@@ -16,10 +16,13 @@
     reload: () => Promise<void>
   }
   const { chat, conversation, group, reload }: Props = $props()
-  /** Fewer members fit on the screen, and need no search. */
+  /** A list with fewer members than this fits on the screen, and needs no search field. */
   const FINDABLE_MIN = 8
   const FIND_DELAY_MS = 250
-  /** The cluster finds members only by id. Of a channel, this many are fetched to search their names. */
+  /**
+   * The cluster finds members only by id. To search a channel's members by name, the page fetches
+   * up to this many of them.
+   */
   const NAMED_MAX = 1_000
   const isAdmin = $derived(group.role !== 'member')
   const isPaged = $derived(group.kind === 'channel' && isAdmin)
@@ -27,7 +30,10 @@
   let limit = $state(PAGE_SIZE)
   let fetched = $state.raw<Member[]>([])
   let next = $state<string | null>(null)
-  /** The first members of a channel, once the user searches. */
+  /**
+   * The first members of a channel, up to `NAMED_MAX`. They are fetched once the user starts to
+   * search.
+   */
   let named = $state.raw<Member[]>()
   let loading = $state(false)
   let adding = $state(false)
@@ -59,7 +65,9 @@
       candidates.some(({ userId }) => !chat.people.profile(userId)),
   )
 
-  /** Fetches the page after `after`, or without it the first one. */
+  /**
+   * Fetches the page that follows the cursor `after`, or the first page if `after` is not given.
+   */
   async function fetchPage(after?: string) {
     const request = (requests += 1)
     const wanted = prefix

@@ -25,7 +25,8 @@
 
   async function submit(event: SubmitEvent) {
     event.preventDefault()
-    // Only a group's shorter period erases messages that exist already.
+    // Ask for confirmation only if a group's period gets shorter, since only that erases existing
+    // messages.
     asking = kind !== 'direct' && chosen > 0 && (current === 0 || chosen < current)
     problem = asking ? '' : await save()
   }

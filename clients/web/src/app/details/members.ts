@@ -2,7 +2,9 @@
 
 import type { Member, Role } from '@synod/sdk'
 
-/** Rows that a list shows at first, and adds on request. */
+/**
+ * The number of rows that a list shows at first, and that it adds each time the user asks for more.
+ */
 export const PAGE_SIZE = 50
 export const ROLES: Role[] = ['owner', 'admin', 'member']
 
@@ -14,12 +16,18 @@ export function byRole(members: Member[]): Member[] {
   )
 }
 
-/** Whether a user with the role `own`, who may remove or ban members, may do so to one with the role `other`. */
+/**
+ * Whether a user with the role `own` may remove or ban a member with the role `other`. It assumes
+ * that the user may remove or ban members at all.
+ */
 export function outranks(own: Role, other: Role): boolean {
   return own === 'owner' || other === 'member'
 }
 
-/** Returns a cursor that sorts just before the ids that start with `prefix`. Ids consist of `!` to `~`. */
+/**
+ * Returns a cursor that sorts just before the ids that start with `prefix`. Ids consist of the
+ * ASCII characters from `!` to `~`.
+ */
 export function cursorBefore(prefix: string): string {
   if (!prefix) return ''
   const head = prefix.slice(0, -1)

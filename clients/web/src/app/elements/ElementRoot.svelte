@@ -12,7 +12,10 @@
   const { session, onUnread }: { session: Session; onUnread: (unread: api.Unread) => void } =
     $props()
   const total = $derived(session.chat && observe(session.chat.client.unread))
-  /** Of what the element can show. It is undefined while that is being fetched. */
+  /**
+   * The unread counts of the conversations that the element can show. They are undefined while they
+   * are being fetched.
+   */
   const unread = $derived.by((): api.Unread | undefined => {
     const { chat } = session
     if (chat?.host.kind === 'chat') {
@@ -22,7 +25,10 @@
     const { unread = 0, unreadCapped = false } = chat?.current.conversation ?? {}
     return { messages: unread, conversations: Math.min(unread, 1), capped: unreadCapped }
   })
-  /** The application starts without a badge. */
+  /**
+   * The counts that were last reported, as JSON. They start at zero, because the application shows
+   * no badge until it gets a report.
+   */
   let reported = JSON.stringify({ messages: 0, conversations: 0, capped: false })
 
   $effect(() => {

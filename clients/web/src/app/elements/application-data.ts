@@ -25,7 +25,10 @@ export function toChatMessage(chat: Chat, message: Message): api.ChatMessage {
   }
 }
 
-/** Reactive, because of the names. */
+/**
+ * Converts a conversation for the application. This is reactive, because the names in the result
+ * can change.
+ */
 export function toChatConversation(chat: Chat, conversation: Conversation): api.ChatConversation {
   const { peer, tags = [], custom = {}, otherMembers = [] } = conversation
   return {

@@ -11,16 +11,21 @@ import { t } from '../i18n'
 
 export type Token = Awaited<ReturnType<TokenProvider>>
 
-/** As long as the SDK waits for a token. */
+/** How long to wait for a token. This equals the SDK's own timeout. */
 const TOKEN_TIMEOUT_MS = 30_000
-/** A call that hangs delays the next one by this much. */
+/**
+ * Calls of token functions run one at a time. If one hangs, the next call waits for it for at most
+ * this long.
+ */
 const TURN_MS_MAX = 5_000
 
 let lastTurn: Promise<unknown> = Promise.resolve()
 
 /**
- * Calls a token function after the earlier calls of all elements. Two at once could present the same
- * refresh token, for which a provider that rotates them ends the sign-in (RFC 9700, section 4.14.2).
+ * Calls a token function once the earlier calls of all elements have finished.
+ *
+ * Two concurrent calls could present the same refresh token. A provider that rotates refresh tokens
+ * would then end the sign-in (RFC 9700, section 4.14.2).
  */
 export function requestToken(provider: TokenProvider, request: TokenRequest): Promise<Token> {
   const token = lastTurn.then(() => provider(request))
@@ -56,9 +61,12 @@ export function userOf(token: Token): string | undefined {
 }
 
 /**
- * Asks for a token to learn who the user is. A JWT is then dropped, because the callback may have put
- * the installation id in it, and the real one is in that user's store.
- * A session is returned as `spare`, which the caller must use or end.
+ * Asks for a token in order to learn who the user is.
+ *
+ * If the result is a JWT, it is discarded afterwards. The callback may have put the installation id
+ * into the JWT, and this request could not pass the real installation id, which is in the store of
+ * the still unknown user. If the result is a session, it is returned as `spare`, and the caller
+ * must either use it or end it.
  */
 export async function identify(
   provider: TokenProvider,
@@ -88,7 +96,10 @@ export async function identify(
   return { userId, spare: typeof token === 'string' ? null : token }
 }
 
-/** Ends a session that was never used. If that fails, it expires. */
+/**
+ * Ends a session that was never used. A failure is ignored, because the session then expires by
+ * itself.
+ */
 export function endSession(url: string, { accessToken }: SessionTokens): void {
   fetch(new URL('/v1/sessions/current', url), {
     method: 'DELETE',
@@ -96,7 +107,10 @@ export function endSession(url: string, { accessToken }: SessionTokens): void {
   }).catch(() => {})
 }
 
-/** Describes why a client did not start. A browser does not tell a script why it could not send a request. */
+/**
+ * Returns an error that explains why a client did not start. The explanation has to be supplied
+ * here, because a browser does not tell a script why it could not send a request.
+ */
 export function explain(error: unknown, url: string): SynodError {
   if (!(error instanceof SynodError))
     return localError({ code: 'storage_unavailable', detail: t('app.noStorage') }, error)

@@ -41,10 +41,16 @@ const ATTRIBUTES = {
 }
 /** The properties that have no attribute. */
 const FUNCTIONS = ['token', 'renderCustom', 'conversationTitle', 'messageActions']
-/** After this long without `token`, the element says so. Until then, the application may be signing in. */
+/**
+ * If `token` is still not set after this long, the element reports an error. Until then, the
+ * application may be signing in.
+ */
 const TOKEN_WAIT_MS = 5_000
 
-/** A server that renders pages can import this module. */
+/**
+ * The fallback to `Object` lets server-side rendering import this module, although a server has no
+ * `HTMLElement`.
+ */
 const BaseElement = globalThis.HTMLElement ?? Object
 let styles: CSSStyleSheet | undefined
 let slotCount = 0
@@ -108,7 +114,8 @@ abstract class SynodElement extends BaseElement {
   }
 
   connectedCallback(): void {
-    // A property that was set before the element was defined hides its accessor.
+    // If a property was set before the element was defined, it is an own property that shadows the
+    // class's accessor. Delete it and set it again, so that the setter runs.
     for (const name of [...Object.keys(ATTRIBUTES), ...FUNCTIONS]) {
       if (!Object.hasOwn(this, name)) continue
       const value = Reflect.get(this, name)
@@ -127,7 +134,10 @@ abstract class SynodElement extends BaseElement {
     this.#schedule()
   }
 
-  /** Changes that are made together apply together, and moving the element restarts nothing. */
+  /**
+   * Schedules an update in a microtask. Changes that are made together therefore apply together,
+   * and moving the element within the document does not restart the chat.
+   */
   #schedule(): void {
     if (this.#isScheduled) return
     this.#isScheduled = true
@@ -277,7 +287,10 @@ abstract class SynodElement extends BaseElement {
     }
   }
 
-  /** The content is a child of the element, so that the application's styles apply to it. */
+  /**
+   * Lets the application render a message. The content becomes a child of the element, outside the
+   * shadow root, so that the application's styles apply to it.
+   */
   #renderCustom(chat: Chat, message: Message | PendingMessage, signal: AbortSignal) {
     try {
       const content = this.renderCustom?.(toCustomMessage(chat, message), { signal })
@@ -303,7 +316,12 @@ abstract class SynodElement extends BaseElement {
   }
 }
 
-/** The application sees the element, not a text field, as a key's target, and would take typing for its shortcuts. */
+/**
+ * Keeps key events from typing inside the chat from reaching the application.
+ *
+ * The application would see the custom element as the event's target, not a text field, so it would
+ * mistake the typing for its own keyboard shortcuts.
+ */
 function keepTypingInside(event: KeyboardEvent): void {
   const [target] = event.composedPath()
   const isOwnField =

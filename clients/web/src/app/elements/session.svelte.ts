@@ -1,5 +1,7 @@
-// Turns an element's URL and token function into a running chat, and follows their changes. Each
-// element has its own client: those of one user share a store and a connection, as tabs do.
+// Turns an element's URL and token function into a running chat, and reacts when they change.
+//
+// Each element has its own client. The clients of the same user share a store and a connection, as
+// tabs do.
 
 import { flushSync } from 'svelte'
 import {
@@ -26,7 +28,7 @@ const RETRY_MS_MAX = 60_000
 
 export interface SessionOptions {
   url: string
-  /** Without it, a token says who the user is. */
+  /** If this is undefined, the user is taken from a token. */
   userId: string | undefined
   token: TokenProvider
 }
@@ -50,16 +52,22 @@ export class Session {
   /** Why there is no chat. */
   error = $state.raw<SynodError>()
   #options = $state.raw<SessionOptions>()
-  /** Whose chat was last started. Its data outlasts the chat. */
+  /** The account whose chat was started last. Its stored data remains after the chat has closed. */
   #account: { url: string; userId: string } | undefined
-  /** Counts starts and stops, so that a start notices when it is overtaken. */
+  /**
+   * Counts starts and stops, so that a start in progress notices when a later start or stop has
+   * superseded it.
+   */
   #attempt = 0
   #retryMs = RETRY_MS_MIN
   #retryTimer: ReturnType<typeof setTimeout> | undefined
 
   constructor(private readonly owner: Owner) {}
 
-  /** Whether the open chat was started for `userId`. With a `user_claim`, `chat.me` is another id. */
+  /**
+   * Whether the open chat was started for `userId`. It is not enough to compare with `chat.me`,
+   * which is a different id if the issuer has a `user_claim`.
+   */
   #isOpenFor(userId: string | undefined): boolean {
     return this.chat !== undefined && this.#account?.userId === userId
   }
@@ -68,7 +76,10 @@ export class Session {
     return this.#options !== undefined
   }
 
-  /** Applies the element's options. The chat stays as long as the URL and the user do. */
+  /**
+   * Applies the element's options. The running chat is kept as long as the URL and the user stay
+   * the same.
+   */
   configure(options: SessionOptions): void {
     const old = this.#options
     this.#options = options
@@ -95,7 +106,7 @@ export class Session {
     let { userId } = this.#options
     clearTimeout(this.#retryTimer)
     const attempt = ++this.#attempt
-    /** A session that the backend created only to name the user. */
+    /** A session that the backend created only so that `identify` could learn who the user is. */
     let spare: Exclude<Token, string> = null
     try {
       checkUrl(url)
@@ -109,7 +120,8 @@ export class Session {
         token: async (request) => {
           const first = spare
           spare = null
-          // The newest function may belong to another cluster.
+          // Use the newest token function only if the URL is unchanged, because otherwise it may
+          // belong to another cluster.
           const latest = this.#options?.url === url ? this.#options.token : token
           const result = first ?? (await requestToken(latest, request))
           if (result === null && !this.chat && attempt === this.#attempt) this.#fail(signedOut())
@@ -145,7 +157,10 @@ export class Session {
     await client.signOut().finally(() => client.close())
   }
 
-  /** A renewal shows that the application has another user now. */
+  /**
+   * Restarts the chat after a renewed token has shown that the application now has a different
+   * user.
+   */
   #followUser(token: Token): void {
     if (!userOf(token)) return
     this.#close()
@@ -160,7 +175,8 @@ export class Session {
     client.on('session', ({ userId }) => {
       if (!userId && this.chat === chat) this.#fail(signedOut())
     })
-    // Only the application's developer can change its content security policy.
+    // Report `crypto_blocked` to the application, because only its developer can change the content
+    // security policy that causes it.
     client.on('error', (error) => {
       if (error instanceof SynodError && error.code === 'crypto_blocked' && this.chat === chat)
         this.owner.onError(error)
@@ -181,7 +197,10 @@ export class Session {
     this.#setError(error)
   }
 
-  /** Reports an error once. A listener that renders again may set a new token function, which starts again. */
+  /**
+   * Sets the error, and reports it only if it is new. Otherwise there could be a loop: an error
+   * listener that renders again may set a new token function, which restarts the chat.
+   */
   #setError(error: SynodError | undefined): void {
     const isNew = error?.code !== this.error?.code || error?.field !== this.error?.field
     this.error = error

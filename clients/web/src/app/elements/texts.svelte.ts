@@ -9,7 +9,9 @@ let current = ''
 /** Changes whenever the texts do. Reactive. */
 export const textsVersion = (): number => version
 
-/** English needs no catalogue, so nothing has changed then. */
+/**
+ * Signals that the texts have changed, unless the language is English, which needs no catalogue.
+ */
 function onLoaded(): void {
   if (!/^en\b/i.test(t.locale.lang)) version += 1
 }

@@ -14,7 +14,7 @@
     close: () => void
   }
   const { chat, anchor, choose, close }: Props = $props()
-  /** `number` is that of Emojibase. */
+  /** `number` is the category's number in Emojibase. */
   const GROUPS = [
     { number: 0, name: 'smileys', sample: '😀' },
     { number: 1, name: 'people', sample: '👋' },
@@ -46,7 +46,7 @@
     if (!data) return undefined
     if (query) return (await data.search(query, skinTone)).slice(0, FOUND_MAX)
     const all = await data.inGroup(group, skinTone)
-    // The first category starts with those that the user chose last.
+    // The first category starts with the emoji that the user chose most recently.
     return group === 0 ? [...recentEmoji.map((text) => ({ text, name: text })), ...all] : all
   }
 
@@ -75,7 +75,8 @@
     if (event.isComposing || !['ArrowDown', 'Enter'].includes(event.key)) return
     event.preventDefault()
     if (event.key === 'ArrowDown') return grid.querySelector('button')?.focus()
-    // What is shown may belong to the query before the last key.
+    // Search again, because the results on the screen may still belong to the query from before the
+    // last keystroke.
     const [first] = (query && (await find(query, group.number, skinTone))) || []
     if (first) pick(first.text)
   }

@@ -16,12 +16,18 @@
   }
   const { chat, area, text, caret }: Props = $props()
   const OPTIONS_MAX = 5
-  /** The colon starts a word, so `10:30` and the parts of an address are left alone. So are emoticons such as `:-D`. */
+  /**
+   * The colon must start a word, so that `10:30` and the parts of an address do not match.
+   * Emoticons such as `:-D` do not match either.
+   */
   const SHORTCODE = /(?<!\w|[:/]|[/?=]\S*):([a-z][a-z0-9_]{1,40}|[+-]1)(:?)$/
   let list: Suggestions<Emoji>
   let options = $state.raw<Emoji[]>([])
   const before = $derived(text.slice(0, caret ?? 0))
-  /** After an odd number of backticks, the caret is in code. */
+  /**
+   * The short code that is being typed, if any. After an odd number of backticks the caret is
+   * inside code, so nothing matches.
+   */
   const typed = $derived(
     before.split('`').length % 2 === 1 ? SHORTCODE.exec(before.slice(-50)) : null,
   )

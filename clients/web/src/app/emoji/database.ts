@@ -1,14 +1,18 @@
 // The list of emoji, with their names and short codes, from the library emoji-picker-element.
 //
-// Its database stores the list in IndexedDB, so that it is fetched once, from our own origin, and searches it.
-// We draw the picker ourselves: the library's element builds HTML from strings and has an inline style sheet,
-// and our page's content security policy and those of applications forbid that.
+// The library's database fetches the list once from our own origin, stores it in IndexedDB, and
+// searches it. We draw the picker ourselves instead of using the library's element. That element
+// builds HTML from strings and has an inline style sheet, which the content security policies of
+// our page and of applications forbid.
 
 import Database from 'emoji-picker-element/database'
 import type { NativeEmoji } from 'emoji-picker-element/shared'
 import dataSource from 'emoji-picker-element-data/en/emojibase/data.json?url&no-inline'
 
-/** The systems of many users have no pictures for later versions of the standard. */
+/**
+ * The latest version of the emoji standard whose emoji are offered. The systems of many users
+ * cannot draw the emoji of later versions.
+ */
 const VERSION_MAX = 14
 
 export interface Emoji {
@@ -16,14 +20,20 @@ export interface Emoji {
   text: string
   /** In English. */
   name: string
-  /** Such as `tada`. Of several, the one that the query begins. */
+  /**
+   * A short code, such as `tada`. If the emoji has several, this is the one that starts with the
+   * query.
+   */
   shortcode: string
 }
 
 export interface EmojiData {
   /** `group` is the number that Emojibase gives a category. `skinTone` is from 1 to 5, or 0 for none. */
   inGroup(group: number, skinTone: number): Promise<Emoji[]>
-  /** Returns the emoji that have a word that starts with each word of `query`. Those with such a short code come first. */
+  /**
+   * Returns the emoji for which each word of `query` is a prefix of one of their words. Emoji whose
+   * short code starts with the query come first.
+   */
   search(query: string, skinTone: number): Promise<Emoji[]>
 }
 
@@ -46,7 +56,8 @@ function toEmoji(found: NativeEmoji[], skinTone: number, query = ''): Emoji[] {
 export async function openEmojiData(): Promise<EmojiData> {
   const database = new Database({ dataSource })
   await database.ready()
-  // It then looks for a newer list. That fails offline, and it has no public way to handle the failure.
+  // Once it is ready, the library checks for a newer list. That check fails offline, and the
+  // library has no public way to handle the failure. So catch it on the library's private promise.
   void (database as { _lazyUpdate?: Promise<void> })._lazyUpdate?.catch(() => {})
   return {
     inGroup: async (group, skinTone) => toEmoji(await database.getEmojiByGroup(group), skinTone),

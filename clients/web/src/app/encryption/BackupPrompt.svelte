@@ -7,7 +7,8 @@
   const hasEncrypted = $derived(
     chat.current.conversation?.encrypted ||
       chat.inbox.recent.conversations.some((row) => row.encrypted) ||
-      // Of older conversations, only a backup tells that some are encrypted.
+      // Older conversations are not loaded, so the existence of a backup is the only sign that some
+      // of them are encrypted.
       (chat.inbox.recent.hasMore && chat.backup.status.state !== 'none'),
   )
   const reason = $derived.by(() => {

@@ -34,7 +34,7 @@
 
   async function enable() {
     busy = true
-    // The user knows of a cancellation, since they asked for it.
+    // Show no error if the request is cancelled, because the user cancelled it themselves.
     problem = await chat.notices.attempt(() => chat.client.encryption.enable(peer), {
       encryption_cancelled: '',
     })

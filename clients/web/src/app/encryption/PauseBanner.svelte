@@ -15,7 +15,13 @@
   import { t } from '../i18n'
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
-  /** `users` are those that were named when it opened. A user whose devices change later still pauses sending. */
+  /**
+   * The open dialog, if any.
+   *
+   * `users` are the users that the banner named when the dialog opened. If another user's devices
+   * change after that, the dialog does not cover that user, so sending stays paused because of
+   * them.
+   */
   let dialog = $state.raw<
     { kind: 'compare' | 'unverify'; users: string[] } | { kind: 'devices' } | undefined
   >()

@@ -12,12 +12,18 @@
   }: { chat: Chat; conversation: Conversation; member: MemberVerification } = $props()
   const name = $derived(chat.labelOf(member.userId))
   let current = $state<string | undefined>()
-  /** Never replaced unnoticed, or a click could verify a number that nobody compared. */
+  /**
+   * The number on the screen. It is never replaced without the user noticing, because a click could
+   * otherwise verify a number that nobody compared.
+   */
   let shown = $state<string | undefined>()
   let problem = $state('')
   let isLoaded = $state(false)
   const isVerified = $derived(member.state === 'verified' || member.state === 'unapproved')
-  /** Changes when the member may have another identity. */
+  /**
+   * A value that changes whenever the member's identity may have changed, so that the number is
+   * loaded again.
+   */
   const version = $derived(`${member.state} ${member.devices.join()}`)
 
   $effect(() => {

@@ -25,7 +25,10 @@ export class Backup {
     return this.#status()
   }
 
-  /** The backup runs, but may be useless because nobody has its recovery key. */
+  /**
+   * Whether the backup is active but its recovery key may not have been saved, which would make the
+   * backup useless.
+   */
   get isKeyUnsaved(): boolean {
     return this.status.state === 'active' && this.preferences.values.recoveryKeyUnsaved
   }

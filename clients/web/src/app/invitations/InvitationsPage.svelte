@@ -15,7 +15,10 @@
   let ttlSeconds = $state(7 * DAY)
   let invitations = $state.raw<Invitation[]>([])
   let copied = $state('')
-  /** The link in the dialog that revokes it. With `isPasted` the user enters it there. */
+  /**
+   * The link that the open "revoke" dialog is about. If `isPasted` is set, the user enters the link
+   * in the dialog.
+   */
   let revoking = $state<{ link: string; isPasted: boolean }>()
   let status = $state('')
   let problem = $state('')

@@ -28,7 +28,8 @@
       })
   })
 
-  // Both replace the URL, so that the token does not stay in the tab's history.
+  // Both joining and declining replace the URL, so that the token does not stay in the tab's
+  // history.
   const join = () =>
     chat.notices.attempt(
       async () => chat.show(await chat.client.invitations.accept(token), { replace: true }),

@@ -4,7 +4,10 @@ export function invitationLink(pageUrl: string, token: string): string {
   return Object.assign(new URL(pageUrl, document.baseURI), { hash: `invite=${token}` }).href
 }
 
-/** Returns what follows `#invite=` in a link or a fragment, which may be malformed; empty if there is no invitation. */
+/**
+ * Returns what follows `#invite=` in a link or a URL fragment, or an empty string if there is no
+ * invitation. The returned token may be malformed.
+ */
 export function invitationToken(link: string): string {
   return /#invite=(.+)$/.exec(link.trim())?.[1] ?? ''
 }

@@ -16,11 +16,17 @@
   const id = $props.id()
   let sheet: Sheet
   let query = $state('')
-  /** The id of the conversation that the arrow keys led to. A new message may change its position. */
+  /**
+   * The id of the conversation that was selected with the arrow keys. It is an id instead of an
+   * index because a new message may reorder the list.
+   */
   let marked = $state('')
   // svelte-ignore state_referenced_locally (a page has one chat)
   const search = new ConversationSearch(chat, () => query.trim())
-  /** The open conversation is no use as the first suggestion. */
+  /**
+   * The conversations to offer. While the query is empty, the open conversation is left out,
+   * because it would be a useless first suggestion.
+   */
   const options = $derived(
     search.matches
       .filter((row) => query.trim() || row.id !== chat.current.conversation?.id)

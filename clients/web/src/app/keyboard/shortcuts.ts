@@ -19,7 +19,10 @@ export function describeKeys(shortcut: Shortcut): string {
   return keys.filter(Boolean).join('+')
 }
 
-/** Returns whether the interface has what the shortcut leads to. Reactive. */
+/**
+ * Returns whether a shortcut is available, which requires that the interface shows the feature that
+ * it opens. Reactive.
+ */
 export function hasShortcut({ host, access }: Chat, shortcut: Shortcut): boolean {
   if (shortcut === 'switch') return host.kind !== 'conversation'
   return shortcut === 'help' || access.shows('search')
@@ -27,19 +30,24 @@ export function hasShortcut({ host, access }: Chat, shortcut: Shortcut): boolean
 
 function matches(event: KeyboardEvent, shortcut: Shortcut): boolean {
   const { key, code, shift } = SHORTCUTS[shortcut]
-  // A layout of another script has no Latin letters, so the position of the key counts there.
+  // A keyboard layout for another script has no Latin letters, so the key's physical position is
+  // used instead.
   const isKey = /^\p{ASCII}$/u.test(event.key)
     ? event.key.toLowerCase() === key
     : event.code === code
-  // Many layouts need Shift for a slash.
+  // Ignore Shift for the help shortcut, because many keyboard layouts need Shift to type its slash.
   return isKey && (event.shiftKey === shift || shortcut === 'help')
 }
 
-/** Carries out the shortcut that a key press stands for, if any. An open dialog keeps its keys. */
+/**
+ * Carries out the shortcut that a key press stands for, if any. Key presses in an open dialog are
+ * left to the dialog.
+ */
 export function runShortcut(chat: Chat, event: KeyboardEvent): void {
   if (!(isApple() ? event.metaKey : event.ctrlKey) || event.altKey || event.defaultPrevented) return
   const path = event.composedPath()
-  // The application may show the whole element in a dialog of its own, which lies beyond the shadow root.
+  // Look only for dialogs inside the shadow root. The application may show the whole element in a
+  // dialog of its own, and that must not disable the shortcuts.
   const shadowRoot = path.findIndex((target) => target instanceof ShadowRoot)
   if (path.slice(0, shadowRoot).some((target) => target instanceof HTMLDialogElement)) return
   const shortcut = (Object.keys(SHORTCUTS) as Shortcut[]).find((one) => matches(event, one))

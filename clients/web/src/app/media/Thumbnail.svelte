@@ -11,7 +11,10 @@
   import { whenNear } from './transfer.svelte'
 
   const { chat, file, open }: { chat: Chat; file: AttachedFile; open: () => void } = $props()
-  /** A larger picture is downloaded only by the viewer. */
+  /**
+   * The largest picture that is downloaded automatically. A larger one is downloaded only when it
+   * is opened in the viewer.
+   */
   const AUTOMATIC_BYTES_MAX = 12 << 20
   const loader = new PictureLoader()
   const failure = $derived(loader.error instanceof SynodError ? loader.error : undefined)

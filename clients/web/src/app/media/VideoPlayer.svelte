@@ -22,11 +22,15 @@
   function onError(error: unknown, { position, isPlaying }: PlaybackState) {
     isLoaded = false
     resumeAt = position
-    // Streaming is no longer possible. A user who is watching gets the download, with its progress.
+    // `too_large` here means that the video can no longer be streamed and has to be downloaded. If
+    // the user was watching, start that download, which shows its progress.
     if (!(error instanceof SynodError && error.code === 'too_large')) transfer.error = error
     else if (isPlaying) void play()
   }
-  /** Shows the first frame, if that takes no large download. A failure is shown when the user asks to play. */
+  /**
+   * Loads the video to show its first frame, unless that needs a large download. A failure is not
+   * shown until the user tries to play the video.
+   */
   async function preload() {
     if (isEncryptedFile(file.uri) || transfer.isRunning || isLoaded) return
     if (await load(PRELOAD_BYTES_MAX)) isLoaded = true

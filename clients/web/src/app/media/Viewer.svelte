@@ -32,7 +32,10 @@
   let loaded = $state.raw<Record<number, Picture>>({})
   let gallery: PhotoSwipe
   const file = $derived(pictures[index]!)
-  /** A slide of another type than `image` stays empty. */
+  /**
+   * The slides start with the type `loading`. The gallery leaves a slide empty unless its type is
+   * `image`.
+   */
   const slides: SlideData[] = untrack(() => pictures.map(() => ({ type: 'loading' })))
 
   onMount(() => {
@@ -49,7 +52,8 @@
       tapAction: false,
       wheelToZoom: true,
       secondaryZoomLevel: ({ fit }) => Math.max(1, 2 * fit),
-      // The dialog and the buttons below take the place of these.
+      // Turn off these features of the gallery, because our own dialog and the buttons below
+      // replace them.
       ...{ trapFocus: false, returnFocus: false, escKey: false, arrowKeys: false },
       ...{
         close: false,
@@ -74,7 +78,7 @@
     })
     gallery.on('close', () => dialog?.close())
     gallery.init()
-    // It is no dialog of its own.
+    // The gallery is inside our dialog, so it must not have the role of a dialog itself.
     gallery.element?.removeAttribute('role')
     return () => {
       gallery.destroy()
@@ -104,7 +108,8 @@
   }
 
   function onKeydown(event: KeyboardEvent) {
-    // The log behind the dialog has its own keys.
+    // Keep the key press from reaching the message log behind the dialog, which has its own key
+    // handlers.
     event.stopPropagation()
     const [x, y] =
       { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] }[event.key] ??

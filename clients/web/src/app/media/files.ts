@@ -1,5 +1,5 @@
-// How an attachment is presented. Its description comes from the sender, so it chooses only the
-// layout; the SDK checks the content before anything is shown.
+// Decides how an attachment is presented. The attachment's description comes from the sender, so it
+// is used only to choose the layout. The SDK checks the content before anything is shown.
 
 import { assetId, mediaInfo, type Attachment, type MediaInfo } from '@synod/sdk'
 import { fileMetadata } from '../format'
@@ -18,14 +18,17 @@ export interface FrameSize {
 }
 
 const SINGLE: FrameSize = { width: 352, height: 400 }
-/** The ratio of width to height of a picture in an album is kept between these, by cropping it. */
+/**
+ * The limits on a picture's ratio of width to height in an album. A picture outside these limits is
+ * cropped.
+ */
 const TILE_RATIO = { min: 0.7, max: 1.8, unknown: 4 / 3 }
-/** A picture stays large enough to tap. */
+/** The smallest frame for a picture, which is still large enough to tap. */
 const PICTURE_MIN: FrameSize = { width: 48, height: 48 }
-/** A video has room for its controls. */
+/** The smallest frame for a video, which still has room for its controls. */
 const VIDEO_MIN: FrameSize = { width: 224, height: 128 }
 
-/** `type` has no parameters. */
+/** Classifies a file by its media type. `type` must have no parameters. */
 export function fileKind(type: string): FileKind {
   if (/^image\/(a?png|jpeg|gif|webp|avif|bmp)$/.test(type)) return 'picture'
   return type.startsWith('video/') ? 'video' : type.startsWith('audio/') ? 'audio' : 'file'
@@ -37,8 +40,8 @@ export function attachedFile(uri: string, attachments: Attachment[] | undefined)
 }
 
 /**
- * Returns the space for a picture or video, which is fixed before it loads. It has the content's
- * shape unless that is too thin, or unknown.
+ * Returns the size of the frame for a picture or video. The size is fixed before the content loads.
+ * The frame has the content's aspect ratio, unless that is too thin or is unknown.
  */
 export function frameSize({ width, height }: MediaInfo, style: 'single' | 'video'): FrameSize {
   const max = SINGLE
@@ -52,18 +55,22 @@ export function frameSize({ width, height }: MediaInfo, style: 'single' | 'video
 }
 
 /**
- * Lays out several pictures as rows that all have the album's width. The pictures of a row have one height, so
- * each takes a share of the width that follows its `ratio` of width to height. `index` is its position in `pictures`.
+ * Lays out several pictures as rows that all have the album's width.
+ *
+ * The pictures in a row have the same height, so each takes a share of the width that is
+ * proportional to its `ratio` of width to height. `index` is the picture's position in `pictures`.
  */
 export function albumRows(pictures: MediaInfo[]): { index: number; ratio: number }[][] {
   const tiles = pictures.map(({ width, height }, index) => {
     const ratio = width && height ? width / height : TILE_RATIO.unknown
     return { index, ratio: Math.min(TILE_RATIO.max, Math.max(TILE_RATIO.min, ratio)) }
   })
-  // A wide picture heads an album of three, cropped so that the album is not much higher than wide.
+  // In an album of three, a wide first picture gets the top row to itself. It is cropped so that
+  // the album is not much higher than it is wide.
   const hasHead = tiles.length === 3 && tiles[0]!.ratio > 1
   const rows = hasHead ? [[{ ...tiles.shift()!, ratio: TILE_RATIO.max }]] : []
-  // Rows of two come first, as many as it takes for the rest to divide by three.
+  // Make rows of two until the number of remaining pictures is divisible by three, and rows of
+  // three from then on.
   while (tiles.length > 0) rows.push(tiles.splice(0, tiles.length % 3 === 0 ? 3 : 2))
   return rows
 }

@@ -3,7 +3,7 @@
 import { openPicture, type DownloadOptions, type Picture } from '@synod/sdk'
 import { Transfer } from './transfer.svelte'
 
-/** Create it while a component initialises. */
+/** Loads one picture at a time. It must be created while a component initialises. */
 export class PictureLoader extends Transfer {
   picture = $state.raw<Picture>()
 

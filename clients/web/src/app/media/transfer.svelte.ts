@@ -8,7 +8,10 @@ import { formatProblem } from '../format'
 import { t } from '../i18n'
 import type { AttachedFile } from './files'
 
-/** One download at a time. Create it while a component initialises; it is cancelled with the component. */
+/**
+ * Runs one download at a time. It must be created while a component initialises, and its download
+ * is cancelled when that component is destroyed.
+ */
 export class Transfer {
   isRunning = $state(false)
   /** From 0 to 1; undefined while nothing is being downloaded. */
@@ -29,7 +32,10 @@ export class Transfer {
       : formatProblem(this.error.problem)
   }
 
-  /** Cancels the previous call, and returns whether this one succeeded. Its signal aborts at the next `run` or `cancel`. */
+  /**
+   * Cancels the previous call, runs `call`, and returns whether it succeeded. The signal that
+   * `call` receives aborts at the next `run` or `cancel`.
+   */
   async run(
     call: (options: DownloadOptions & { signal: AbortSignal }) => Promise<unknown>,
   ): Promise<boolean> {
@@ -64,7 +70,9 @@ export class Transfer {
   }
 }
 
-/** Downloads a file to the user's disk. It is never opened, whatever its type. */
+/**
+ * Downloads a file to the user's disk. The file is never opened in the browser, whatever its type.
+ */
 export async function saveFile(
   client: Client,
   { uri, name }: AttachedFile,

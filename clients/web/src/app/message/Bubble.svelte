@@ -35,7 +35,7 @@
     item: Extract<TimelineItem, { kind: 'message' | 'waiting' | 'partial' }>
     reply: (message: Message) => void
     edit: (message: Message) => void
-    /** It is in the panel of a thread, and not in the conversation's log. */
+    /** Whether the bubble is in the panel of a thread instead of in the conversation's log. */
     inThread?: boolean
   }
   const { chat, conversation, item, reply, edit, inThread = false }: Props = $props()
@@ -53,16 +53,20 @@
     ),
   )
   const isUnapproved = $derived(stored !== undefined && isFromUnapprovedDevice(stored))
-  // A node can forge what it places before the start of encryption.
+  // Label a plaintext message in an encrypted conversation, because a node can forge messages and
+  // place them before the start of encryption.
   const isPlaintext = $derived(conversation.encrypted && stored && !stored.encryption && !deleted)
   const follows = $derived(item.follows)
   const isStreamed = $derived(
     item.kind !== 'waiting' && chat.current.streamed.includes(answerKey(item.message)),
   )
   /**
-   * A quote is left out where it says nothing: in the panel of a thread if it is of the root, and outside threads if
-   * it is of the message directly above. The latter also keeps a streamed answer still. A partial does
-   * not say what it answers, so a quote would push a streamed answer down at the moment when it ends.
+   * The message to quote, if any. A quote is left out where it adds nothing: in a thread's panel if
+   * it quotes the root, and outside threads if it quotes the message directly above.
+   *
+   * The second rule also keeps a streamed answer from jumping. While the answer is streamed, the
+   * client does not know which message it replies to. A quote would therefore appear only when the
+   * answer ends, and would push the text down.
    */
   const quotedSeq = $derived.by(() => {
     if (!finished || deleted) return 0
@@ -79,14 +83,20 @@
   const offered = $derived(stored && offeredActions(chat, conversation, stored))
   const text = $derived(item.message.text)
   const previewUrl = $derived(finished?.linkPreview?.url)
-  /** An edit may have removed the link, and a sender can attach a preview of any other. */
+  /**
+   * Show the preview only if the text contains its link. An edit may have removed the link, and a
+   * sender can attach a preview of any other page.
+   */
   const showsPreview = $derived(
     previewUrl !== undefined &&
       URL.canParse(previewUrl) &&
       linksIn(text).includes(new URL(previewUrl).href),
   )
   const isEdited = $derived(stored !== undefined && stored.edits > 0 && !deleted)
-  /** The text of the line with the time. The last line of the message has an invisible copy, which keeps room for it. */
+  /**
+   * The text of the bubble's footer, which includes the time. An invisible copy of it is appended
+   * to the message's last line, to reserve space for the footer.
+   */
   const footText = $derived(
     [
       isPlaintext && t('bubble.notEncrypted'),

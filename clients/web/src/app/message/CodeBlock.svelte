@@ -11,7 +11,8 @@
   const { text, language }: { text: string; language: string | undefined } = $props()
   const COPIED_MS = 2_000
   let isCopied = $state(false)
-  // Deriving the strings first keeps a growing answer from colouring its finished blocks again.
+  // Copy the props into derived strings, which only signal a change if their value differs.
+  // Otherwise a growing streamed answer would highlight its finished blocks again on every update.
   const code = $derived(text)
   const name = $derived(language)
   const parts = $derived.by(() => {
@@ -41,7 +42,8 @@
       await navigator.clipboard.writeText(code)
       isCopied = true
     } catch {
-      // The page may not use the clipboard, so the user has to press the keys.
+      // The page is not allowed to use the clipboard, so select the code for the user to copy with
+      // the keyboard.
       getSelection()?.selectAllChildren(pre)
     }
   }

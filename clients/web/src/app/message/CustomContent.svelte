@@ -11,7 +11,10 @@
     children: Snippet
   }
   const { host, message, children }: Props = $props()
-  /** A reaction or a receipt must not draw the content again, which would lose its state. */
+  /**
+   * The content as a string, so that it is only drawn again if the text or the custom data changes.
+   * Drawing it again for a reaction or a receipt would lose its state.
+   */
   const content = $derived(message?.custom && JSON.stringify([message.text, message.custom]))
   // eslint-disable-next-line svelte/prefer-writable-derived -- Drawing changes the application's page.
   let slotName = $state<string>()

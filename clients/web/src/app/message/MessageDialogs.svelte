@@ -15,7 +15,10 @@
 
   const { chat, dialog }: { chat: Chat; dialog: MessageDialog } = $props()
   const { message } = $derived(dialog)
-  /** What is forwarded must not be a text that has been edited or deleted meanwhile. */
+  /**
+   * The current version of the message. If the message is edited or deleted while the dialog is
+   * open, its old text must not be forwarded.
+   */
   const latest = $derived(
     chat.current.view?.messages.find(({ seq }) => seq === message.seq) ?? message,
   )

@@ -14,7 +14,7 @@
     request,
   }: { chat: Chat; conversation: Conversation; request: MessageMenuRequest } = $props()
   const REACTIONS = ['👍', '❤️', '😂', '😮', '😢', '🙏']
-  /** The message may change while the menu is open. */
+  /** The current version of the message, which may change while the menu is open. */
   const message = $derived(
     chat.current.view?.messages.find(({ seq }) => seq === request.message.seq) ?? request.message,
   )

@@ -17,7 +17,7 @@
     mentions?: string[] | undefined
     mentionAll?: boolean | undefined
     me?: string
-    /** The reader has watched it being written, or is watching. */
+    /** The reader is watching the message being streamed, or has watched it. */
     isStreamed?: boolean
     /** More text will follow. */
     isUnfinished?: boolean
@@ -30,11 +30,15 @@
     isStreamed = false,
     isUnfinished = false,
   }: Props = $props()
-  /** Two characters of text can stand for a whole name. */
+  /**
+   * The longest name that a mention shows. A limit is needed because a mention that takes only two
+   * characters in the text can expand to a whole name.
+   */
   const MENTION_LENGTH_MAX = 40
   const people = getPeople()
   let isExpanded = $state(false)
-  // Deriving strings first keeps a new copy of the same message from being parsed and rendered again.
+  // The text is a derived string, which only signals a change if its value differs. So a new copy
+  // of the same message is not parsed and rendered again.
   const whole = $derived(isUnfinished ? completeMarkup(text) : text)
   const source = $derived(isExpanded ? whole : excerpt(whole, { isStreamed }))
   const mentioned = $derived((mentionAll ? [...(mentions ?? []), EVERYONE] : mentions)?.join(' '))

@@ -10,7 +10,10 @@
     conversation,
     outgoing,
   }: { chat: Chat; conversation: Conversation; outgoing: PendingMessage } = $props()
-  /** The message was written to be encrypted, and another attempt would send it as plaintext. */
+  /**
+   * Whether a retry would send the message as plaintext, although the user wrote it expecting
+   * encryption.
+   */
   const losesEncryption = $derived(
     ['encryption_refused', 'encryption_cancelled'].includes(outgoing.problem?.code ?? '') &&
       !conversation.encrypted &&
@@ -18,7 +21,7 @@
   )
 
   async function retry({ messageId }: PendingMessage) {
-    // While a refused request stands, the message would fail again.
+    // Cancel the refused request for encryption first. Otherwise the message would fail again.
     if (losesEncryption && conversation.encryptionRequested)
       await chat.client.encryption.cancel(conversation.peer)
     await chat.client.messages.retry(messageId)

@@ -11,7 +11,10 @@
   import { t } from '../i18n'
 
   const { chat, message, close }: { chat: Chat; message: Message; close: () => void } = $props()
-  /** No event reports the progress of a single member. */
+  /**
+   * How often the receipts are fetched again. They are polled because no event reports the progress
+   * of an individual member.
+   */
   const REFRESH_MS = 3_000
 
   let receipts = $state.raw<MessageReceipts>()

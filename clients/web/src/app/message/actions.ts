@@ -12,13 +12,14 @@ export function offeredActions(chat: Chat, conversation: Conversation, message: 
   const hasComposer = access.canWrite(conversation)
   const moderates = access.can(conversation, 'moderate')
   const isReadable = (message.encryption ?? 'opened') === 'opened'
-  // The cluster cannot see the reactions in an encrypted conversation.
+  // Moderators can remove other users' reactions only in a plaintext conversation, because the
+  // cluster cannot see the reactions in an encrypted one.
   const hasOthersReactions =
     !conversation.encrypted && message.reactions.some(({ user }) => user !== chat.me)
   const entries = {
     react: mayReact(chat, conversation) && isReadable,
     reply: hasComposer && access.shows('reply'),
-    // Whoever may only read can still open the thread that a reply is in.
+    // A user who may only read can still open the thread that a reply is in.
     thread:
       (hasComposer || !!message.thread) &&
       access.shows('thread') &&
@@ -52,7 +53,10 @@ export function mayEdit(
   )
 }
 
-/** An encrypted reaction is a message, so it also needs the right to post. */
+/**
+ * Whether the user may react in a conversation. An encrypted reaction is sent as a message, so it
+ * also needs the right to post.
+ */
 export function mayReact({ access }: Chat, conversation: Conversation): boolean {
   return access.can(conversation, 'react') && (!conversation.encrypted || conversation.canPost)
 }

@@ -5,7 +5,8 @@ import { highlight, splitTokens } from './highlighter'
 
 const CODE = 'if (a < b && c > "d") return `<b>${\'&amp;\'}</b>` // </span>'
 
-// The budget of time must not depend on how busy the machine is.
+// Use a fake clock, so that the highlighter's time budget does not depend on how busy the machine
+// is.
 let now = performance.now()
 beforeEach(() => void vi.spyOn(performance, 'now').mockImplementation(() => now))
 

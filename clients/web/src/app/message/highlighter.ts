@@ -9,25 +9,36 @@ export interface Token {
   scope: string | undefined
 }
 
-/** Some grammars take time that grows with the square of the length of a word or a line, or faster. */
+/**
+ * Code that exceeds these limits is not highlighted, because some grammars take time that is
+ * quadratic or worse in the length of a word or a line.
+ */
 const WORD_TOO_LONG = /\w{100}/
 const LINE_LENGTH_MAX = 400
 const CODE_LENGTH_MAX = 6_000
 /**
- * No limit on one block bounds the work that many messages cause, and a sender chooses them. So highlighting
- * gets this share of the page's time, of which it can save up `SAVED_MS_MAX`. Beyond that, code stays plain.
+ * The share of the page's time that highlighting may use. Unused time accumulates up to
+ * `SAVED_MS_MAX`. When the budget is used up, code stays plain.
+ *
+ * A limit on each block would not be enough, because a sender can send many messages.
  */
 const TIME_SHARE = 0.1
 const SAVED_MS_MAX = 400
-/** Each token is an element. */
+/** The number of tokens is limited, because each one becomes a DOM element. */
 const TOKENS_MAX = 3_000
-/** The tags and the text of highlight.js's output, which has no other markup. */
+/**
+ * Matches a tag or a piece of text in highlight.js's output. The output has no markup other than
+ * these `span` tags.
+ */
 const OUTPUT_PART = /<span class="(?:hljs-)?([\w-]*)[^>]*>|<\/span>|[^<]+/g
 const ENTITIES: Record<string, string> = { amp: '&', lt: '<', gt: '>', quot: '"', '#x27': "'" }
 
 const budget = { ms: SAVED_MS_MAX, at: performance.now() }
 
-/** Runs `work` and charges its time to the budget, or returns undefined while that is used up. */
+/**
+ * Runs `work` and subtracts its time from the budget. If the budget is used up, returns undefined
+ * without running `work`.
+ */
 function withinBudget<T>(work: () => T): T | undefined {
   const start = performance.now()
   budget.ms = Math.min(SAVED_MS_MAX, budget.ms + (start - budget.at) * TIME_SHARE)
@@ -38,8 +49,11 @@ function withinBudget<T>(work: () => T): T | undefined {
 }
 
 /**
- * Returns tokens whose texts add up to `code`; undefined if the language is unknown or the code is too
- * large. They are rendered as text nodes, so nothing that a sender wrote is ever parsed as HTML.
+ * Splits `code` into highlighted tokens. Returns undefined if the language is unknown or the code
+ * is too large.
+ *
+ * Concatenating the tokens' texts gives `code`. The tokens are rendered as text nodes, so nothing
+ * that a sender wrote is ever parsed as HTML.
  */
 export function highlight(code: string, language: string): Token[] | undefined {
   const isSmall =
@@ -62,7 +76,10 @@ export function highlight(code: string, language: string): Token[] | undefined {
   return tokens.length <= TOKENS_MAX ? tokens : undefined
 }
 
-/** Distributes tokens over `parts`, whose texts add up to the same code. */
+/**
+ * Groups tokens by `parts`, splitting a token if needed. The tokens and the parts must be two ways
+ * of dividing the same code.
+ */
 export function splitTokens(tokens: Token[], parts: string[]): Token[][] {
   const rest = tokens.toReversed()
   return parts.map(({ length }) => {

@@ -29,7 +29,7 @@ const parser = new MarkdownIt('zero').enable(['emphasis', 'strikethrough', 'back
 parser.inline.State = class extends parser.inline.State {
   override scanDelims(start: number, canSplitWord: boolean) {
     const { can_open, can_close, length } = super.scanDelims(start, canSplitWord)
-    // Such as __init__ and *.txt.
+    // Recognises names that only look like emphasis, such as `__init__` and `*.txt`.
     const isName =
       (this.src[start] === '_' && length > 1) ||
       /^\.\w/.test(this.src.slice(start + length, start + length + 2))
@@ -40,7 +40,8 @@ parser.inline.State = class extends parser.inline.State {
     }
   }
 }
-// These rules ignore `silent`, which only markdown-it's own link rule sets.
+// These rules can ignore markdown-it's `silent` argument, because only its own link rule ever sets
+// that.
 parser.inline.ruler.at('text', textRule)
 parser.inline.ruler.push('http_link', linkRule)
 parser.inline.ruler.push('address', addressRule)
@@ -76,7 +77,10 @@ function linkRule(state: StateInline): boolean {
   return true
 }
 
-/** In `**https://example.org**`, the last characters end the emphasis. */
+/**
+ * Removes from the end of a link the characters that close an open emphasis, such as the final `**`
+ * in `**https://example.org**`.
+ */
 function withoutClosers(link: string, state: StateInline): string {
   const openers = new Set(state.delimiters.filter(({ open }) => open).map(({ marker }) => marker))
   let end = link.length

@@ -1,17 +1,24 @@
 // Detection of links in text.
 //
-// linkify-it decides whether a word without a scheme is a web or an e-mail address. Where a link ends is
-// decided here, because chat needs rules for the punctuation of all scripts that the library lacks.
+// The library linkify-it decides whether a word without a scheme is a web or an e-mail address.
+// This module decides where a link ends, because chat text needs rules for the punctuation of all
+// scripts, and the library lacks them.
 
 import { LinkifyIt } from 'linkify-it'
 
 const linkify = new LinkifyIt()
-/** The start of a word that may be an address. A bare domain is none, since `main.rs` and `setup.py` would be too. */
+/**
+ * Matches the start of a word that may be an address. A bare domain does not count, because
+ * `main.rs` and `setup.py` would then count too.
+ */
 const ADDRESS_START =
   /(?<![\p{sc=Latin}\p{N}@./:+%-]|[A-Za-z0-9][_'])(?:www\.(?=[^\s.])|[A-Za-z0-9][\w.+'-]{0,63}@(?=[^\s@]))/giu
-/** A whole e-mail address. It has no `?`, `&` or `%`, with which a `mailto:` link could set a message's headers. */
+/**
+ * Matches a whole e-mail address. It must not contain `?`, `&` or `%`, because with those a
+ * `mailto:` link could set the headers of the e-mail.
+ */
 const EMAIL_ADDRESS = /^[\w.+'-]+@[^@?&%#/]+\.\p{L}{2,}$/u
-/** Where an address ends is searched no further than this. */
+/** The search for the end of an address looks at no more than this many characters. */
 const ADDRESS_LENGTH_MAX = 2_048
 
 export interface Address {
@@ -36,7 +43,10 @@ export function leadingAddress(text: string): Address | undefined {
   return URL.canParse(scheme + address) ? { text: address, href: scheme + address } : undefined
 }
 
-/** Characters that end a link. Punctuation outside ASCII does, since a space need not follow it. */
+/**
+ * Characters that end a link. They include punctuation outside ASCII, because such punctuation need
+ * not be followed by a space.
+ */
 const LINK_END =
   /[\s<>"…\p{Bidi_Control}]|(?!\p{ASCII})[\p{Terminal_Punctuation}\p{Quotation_Mark}\p{Ps}\p{Pe}]/u
 
@@ -70,7 +80,10 @@ export function splitLinks(text: string): { text: string; href?: string }[] {
   return [...parts, { text: text.slice(done) }].filter((part) => part.text)
 }
 
-/** Returns the host that a link opens, unless its `text` already starts with that host as the browser spells it. */
+/**
+ * Returns the host that a link really opens, if its `text` does not reveal it. Returns undefined if
+ * `text` already starts with that host, spelled as the browser spells it.
+ */
 export function hiddenHost(text: string, href: string): string | undefined {
   const { protocol, origin, host } = new URL(href)
   // The text of a link to an e-mail address is always that address.

@@ -176,7 +176,8 @@ test.each([
   expect(plainText({ text }, { nameOf: String })).toBe(preview)
 })
 
-// A case has a text, and its preview if that differs. The server's push notifications use them too.
+// Each case has a text, followed by its preview if the preview differs. The tests of the server's
+// push notifications use the same cases.
 test.each(previews)('the preview of %j is that of a push notification', (...texts) => {
   const message = { text: texts[0]!, mentions: ['_al_', 'u1', 'u1.b'] }
   expect(plainText(message, { nameOf: () => '*Ann*' })).toBe(texts.at(-1))

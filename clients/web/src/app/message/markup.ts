@@ -26,9 +26,15 @@ export const EVERYONE = 'all'
 
 const DEPTH_MAX = 3
 const COLUMNS_MAX = 20
-/** Of an answer that is streamed, this many code units outside ASCII are shown, and any amount of ASCII, which is quick to lay out. */
+/**
+ * The most non-ASCII code units that are shown of a streamed answer. ASCII is quick to lay out, so
+ * it is not limited.
+ */
 const STREAMED_NON_ASCII_MAX = 12_000
-/** What one message may contain, which bounds the parsing time and the number of elements. The rest stays as typed. */
+/**
+ * Limits on the formatting in one message, which bound the parsing time and the number of elements.
+ * Anything beyond a limit is shown as typed.
+ */
 const BUDGET = {
   lines: 1_000,
   markers: 1_000,
@@ -71,7 +77,8 @@ function endOfItem(lines: string[], start: number): number {
   let isInCode = false
   for (let at = start; at < lines.length; at += 1) {
     const line = lines[at]!
-    // One blank line may separate the parts of an item, and its code may have any number.
+    // Blank lines need not end the item. One blank line may separate two parts of an item, and a
+    // code block inside the item may have any number of them.
     if (!line.trim() && (isInCode || at === end)) continue
     if (!ITEM_CONTINUATION.test(line) && !(isInCode && line.startsWith('  '))) break
     if (line.trimStart().startsWith(FENCE)) isInCode = !isInCode
@@ -88,7 +95,10 @@ class Parser {
   blocks(lines: string[], depth: number, isInList = false): Block[] {
     const blocks: Block[] = []
     let paragraphLength = 0
-    /** Continues the last block if it is a paragraph with room, and otherwise starts one. */
+    /**
+     * Appends a line to the last block if that is a paragraph and stays within `BLOCK_LENGTH_MAX`.
+     * Otherwise starts a new paragraph.
+     */
     const appendLine = (line: string, parse: (text: string) => Inline[]) => {
       for (const [index, part] of splitBlocks(line).entries()) {
         const last = blocks.at(-1)
@@ -137,7 +147,8 @@ class Parser {
     if (markers + links === 0 || !this.#spend('links', links)) return [{ kind: 'text', text }]
     if (this.#spend('markers', markers)) {
       const nodes = parseInline(text, this.mentions)
-      // Without its markers, the parts of a line can join into one long grapheme cluster.
+      // Removing the formatting markers can join parts of the line into one overlong grapheme
+      // cluster. If that happens, show the line unformatted.
       const shown = nodes.map((node) => toText(node, { nameOf: String })).join('')
       if (
         limitGraphemes(shown) === shown &&
@@ -177,7 +188,10 @@ class Parser {
     return { block: { kind: 'heading', level: hashes.length, children }, end: start + 1 }
   }
 
-  /** Dashes directly below a line are its underline, and stay as typed. */
+  /**
+   * Parses a horizontal rule, which must follow a blank line. Dashes directly below a line of text
+   * are meant as an underline, so they stay as typed.
+   */
   #rule(lines: string[], start: number): Match {
     const isRule = lines[start - 1] === '' && RULE.test(lines[start]!) && this.#spend('blocks')
     return isRule ? { block: { kind: 'rule' }, end: start + 1 } : undefined
@@ -193,7 +207,7 @@ class Parser {
     const rows: Inline[][][] = []
     let end = start + 1
     for (let cells = header; cells && this.#spend('cells', columns); cells = cellsOf(lines[end])) {
-      // The last column takes what a row has too much, so that no text is lost.
+      // A row's surplus cells are joined into the last column, so that no text is lost.
       const texts = [...cells.slice(0, columns - 1), cells.slice(columns - 1).join(' | ')]
       rows.push(dashes.map((_, column) => append([], this.#line(texts[column] ?? ''))))
       end += 1
@@ -219,7 +233,10 @@ class Parser {
     }
   }
 
-  /** A single line such as the German date "1. Mai", or "- me" is a list only inside another list. */
+  /**
+   * Parses a list. A single line, such as the German date "1. Mai" or "- me", counts as a list only
+   * inside another list.
+   */
   #list(lines: string[], start: number, depth: number, isInList: boolean): Match {
     const items: { number: number | undefined; lines: string[] }[] = []
     let end = start
@@ -279,14 +296,20 @@ export function parseMarkup(text: string, mentions: readonly string[] = []): Blo
   return new Parser(mentions).blocks(text.split('\n'), 0)
 }
 
-/** Returns what is shown of a message until the reader asks for more. A code block that it cuts is closed. */
+/**
+ * Returns the part of a message that is shown until the reader asks for more. If the cut falls
+ * inside a code block, the block is closed.
+ */
 export function excerpt(text: string, { isStreamed = false } = {}): string {
   const start = isStreamed ? streamedStart(text) : firstBlock(text)
   if (start === text) return text
   return closeCodeBlock(start.trimEnd())
 }
 
-/** The reader is waiting for a streamed answer, so more of it is shown. */
+/**
+ * Returns the part of a streamed answer that is shown without the reader asking for more. It is
+ * longer than the excerpt of an ordinary message, because the reader is waiting for the answer.
+ */
 function streamedStart(text: string): string {
   let start = ''
   let nonAscii = 0
@@ -302,7 +325,13 @@ export interface UserNames {
   nameOf(userId: string): string
 }
 
-/** Names the host that a link opens, as `MessageText` does. The start of an address such as `https://bank.com@evil.com` would mislead. */
+/**
+ * Returns a link's text, followed by the host that it opens if the text hides that host.
+ * `MessageText` does the same.
+ *
+ * Without the host, the start of an address such as `https://bank.com@evil.com` would mislead the
+ * reader.
+ */
 function linkText(text: string, href: string): string {
   const host = URL.canParse(href) ? hiddenHost(text, href) : undefined
   return host ? `${text} (${host})` : text
@@ -335,7 +364,10 @@ function toText(node: Block | Inline, names: UserNames): string {
   }
 }
 
-/** Returns the start of a message's text without its formatting and with the names of mentioned users, for previews. */
+/**
+ * Returns the start of a message's text for a preview. Formatting is removed, and mentions show the
+ * users' names.
+ */
 export function plainText(
   { text, mentions }: { text: string; mentions?: readonly string[] | undefined },
   names: UserNames,

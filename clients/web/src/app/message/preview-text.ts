@@ -4,7 +4,10 @@ import { shorten } from '../../ui/long-text'
 import { markup } from '../lazy-modules'
 import type { UserNames } from './markup'
 
-/** What `plainText` would change in a preview. A bare address stays as it is, unless it may disguise its host. */
+/**
+ * Matches text that `plainText` may change in a preview. A bare web address does not match, because
+ * `plainText` leaves it as it is, unless the address may disguise its host.
+ */
 const MAY_HAVE_MARKUP = /[*_~`@[|]|^[#>]|^- |:\/\/[^\s/]*[^\w\s./:-]/m
 
 /** Returns the start of a text without its formatting, or as it was typed until the parser has loaded. Reactive. */

@@ -1,6 +1,7 @@
-// A user has one reaction to a message, so an import joins several into one text.
+// Splits an imported reaction into its emoji. A user can have only one reaction to a message, so if
+// they had several in the source system, the import joins them into one text.
 
-/** The cluster's limit is 64 bytes. */
+/** A longer text is not split. The cluster limits a reaction to 64 bytes. */
 const REACTION_LENGTH_MAX = 64
 const NAMED_EMOJI = /(:[^:\s]+:)/
 const EMOJI = /[\p{Extended_Pictographic}\p{Regional_Indicator}]|\u20e3/u

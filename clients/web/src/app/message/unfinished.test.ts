@@ -1,4 +1,4 @@
-// Tests that an answer shows no raw markup, wherever it has got to.
+// Tests that a streamed answer shows no raw markup, at whichever point its text is cut off.
 
 import { expect, test } from 'vitest'
 import { parseMarkup } from './markup'

@@ -1,6 +1,8 @@
-// Prepares the text of an answer that is still being written, so that it is formatted as it will be in
-// the end. A model's output can stop anywhere: inside a code block, after the first `**`, or before the
-// line that makes a row a table.
+// Prepares the text of an answer that is still being written, so that it is already formatted as it
+// will be when complete.
+//
+// A language model's output can stop anywhere: inside a code block, after the first `**`, or after
+// a table's header but before the line of dashes that makes it a table.
 
 import { closeCodeBlock } from '@synod/sdk'
 import { BLOCK_LENGTH_MAX } from '../../ui/long-text'
@@ -10,7 +12,10 @@ const BARE_MARKER = /^ {0,8}(?:#{1,6}|[-*>]{1,8}|\d{1,3}\.?|`{1,2})? ?$/
 /** The start of `[text](address)`, at the end of a line. */
 const OPEN_LINK = /\[([^[\]]{0,200})(?:\]|\]\([^\s)]*)?$/
 
-/** Closes what is open at the end of the text, and leaves out what cannot be shown yet. */
+/**
+ * Closes any formatting that is still open at the end of the text, and leaves out trailing markup
+ * that cannot be shown yet.
+ */
 export function completeMarkup(text: string): string {
   const closed = closeCodeBlock(text)
   if (closed !== text) return closed
@@ -30,7 +35,8 @@ function closeInline(line: string): string {
   const isInCode = isOpen(line, '`') && !line.endsWith('`')
   let closed = isInCode ? `${line}\`` : isOpen(line, '`') ? line.slice(0, -1) : line
   const outsideCode = () => closed.replace(/`[^`]*`/g, '')
-  // Of an unfinished link only its text is shown. Markers at the very end are added again if they close something.
+  // Show only the text of an unfinished link. Also strip markers at the very end; they are added
+  // back below if they close something.
   if (!closed.endsWith('`')) closed = closed.replace(OPEN_LINK, '$1').replace(/[*~]{1,3}$/, '')
   for (const marker of ['~~', '**'])
     if (isOpen(outsideCode(), marker)) closed = closed.trimEnd() + marker

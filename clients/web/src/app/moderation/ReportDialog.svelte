@@ -8,9 +8,15 @@
   import { t } from '../i18n'
 
   const { chat, message, close }: { chat: Chat; message: Message; close: () => void } = $props()
-  /** Moderators get these words, whatever the reporter's language. */
+  /**
+   * The reasons for a report. They are sent to moderators in this form, whatever the reporter's
+   * language.
+   */
   const REASONS = ['spam', 'abuse', 'illegal', 'other'] as const
-  /** UTF-16 code units that fit the 4,096 bytes of a reason in any script. */
+  /**
+   * The longest details text, in UTF-16 code units. In any script, this many fit in the 4,096 bytes
+   * that a report's reason may have.
+   */
   const DETAILS_LENGTH_MAX = 1_000
   const canShareText = $derived(message.encryption === 'opened' && message.text !== '')
   let reason = $state('')

@@ -28,7 +28,8 @@ export class Notifications {
     navigator.serviceWorker.onmessage = ({ data }) => {
       this.#clicked = data?.openConversation
     }
-    // The user changes the permission in the browser's own interface.
+    // Read the permission again when the page gets the focus, because the user changes it outside
+    // the page, in the browser's own interface.
     addEventListener('focus', () => {
       this.permission = currentPermission()
     })
@@ -43,7 +44,10 @@ export class Notifications {
     return this.permission === 'granted' && this.chat.preferences.values.notify
   }
 
-  /** Turning them on asks for the permission, so it must follow a click. */
+  /**
+   * Turns notifications on or off. Turning them on asks the browser for permission, so it must be
+   * called in response to a click.
+   */
   async setEnabled(notify: boolean): Promise<void> {
     if (notify) this.permission = await Notification.requestPermission()
     this.chat.preferences.set({ notify: notify && this.permission === 'granted' })
@@ -79,7 +83,8 @@ export class Notifications {
   }
 
   async #describe(message: Message, conversation: Conversation) {
-    // No row may show this conversation, and then nothing has loaded its names.
+    // Load the conversation's names first. If no row shows this conversation, nothing else has
+    // loaded them.
     await Promise.all([
       this.chat.people.load([message.sender, ...(message.mentions ?? [])]),
       markup.load(),
@@ -114,7 +119,8 @@ export class Notifications {
         )
       } else {
         finish('off')
-        // If the request fails, the cluster removes the registration when the push service refuses it.
+        // It does no harm if the request to the cluster fails. The cluster then removes the
+        // registration as soon as the push service refuses a push for it.
         worker.pushManager
           ?.getSubscription()
           .then(async (subscription) => {

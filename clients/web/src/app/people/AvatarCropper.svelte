@@ -6,7 +6,9 @@
 
   interface Props {
     picture: ImageBitmap
-    /** Resolves with an error message, or an empty string. */
+    /**
+     * Stores the cropped image. Resolves with an error message, or with an empty string on success.
+     */
     store: (image: Blob) => Promise<string>
     close: () => void
   }

@@ -5,7 +5,10 @@ import { AVATAR_BYTES_MAX } from '@synod/sdk'
 const SIDE_PX = 256
 const QUALITIES = [0.9, 0.75, 0.5, 0.25]
 
-/** A square of a picture. `zoom` is at least 1; `x` and `y` move the square from 0 (left, top) to 1. */
+/**
+ * A square section of a picture. `zoom` is at least 1. `x` and `y` give the square's position, from
+ * 0 (left, top) to 1 (right, bottom).
+ */
 export interface Crop {
   zoom: number
   x: number

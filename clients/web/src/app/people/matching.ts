@@ -2,7 +2,7 @@
 
 import { containsText, startsWithText } from '../sidebar/search'
 
-/** Scripts that join words, so that one may start at any character. */
+/** Scripts that are written without spaces between words, so a word may start at any character. */
 const UNSPACED =
   /[\p{sc=Han}\p{sc=Hiragana}\p{sc=Katakana}\p{sc=Hangul}\p{sc=Thai}\p{sc=Lao}\p{sc=Khmer}\p{sc=Myanmar}]/u
 const WORD_START = new RegExp(`^.|(?<=[^\\p{L}\\p{N}\\p{M}]|${UNSPACED.source})\\S`, 'gu')
@@ -15,8 +15,10 @@ function startsWord(name: string, prefix: string): boolean {
 }
 
 /**
- * Returns the users whose id starts with `query`, or in whose name every word of `query` starts a word.
- * Case and accents are ignored. Matches of the id come first, since anyone can take any name.
+ * Returns the users who match `query`, ignoring case and accents.
+ *
+ * A user matches if their id starts with `query`, or if every word of `query` is the start of some
+ * word in their name. Matches of the id come first, since anyone can choose any name.
  */
 export function matchPeople(
   users: string[],

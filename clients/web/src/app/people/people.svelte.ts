@@ -6,12 +6,18 @@ import type { Client, Conversation, User } from '@synod/sdk'
 import { isolate } from '../format'
 import { t } from '../i18n'
 
-/** A file of 64 KiB can decode to gigabytes. Larger avatars are not shown. */
+/**
+ * An avatar with a side longer than this is not shown. Even a file of only 64 KiB can decode to
+ * gigabytes.
+ */
 const AVATAR_SIDE_PX_MAX = 2048
 const LOAD_TIMEOUT_MS = 2_000
 
 export class People {
-  /** Ids stand beside names where people sign in with them. An application's ids mean nothing to its users. */
+  /**
+   * Whether ids are shown beside names. They are shown where people sign in with their id, but not
+   * where an application assigns ids that mean nothing to its users.
+   */
   readonly showsIds: boolean
   readonly #client: Client
   // eslint-disable-next-line svelte/prefer-svelte-reactivity -- It is filled while rendering.
@@ -50,7 +56,10 @@ export class People {
     return read()
   }
 
-  /** For names that are read outside an effect. Resolves when the profiles are known, or after a short time. */
+  /**
+   * Loads profiles for code that reads names outside an effect. Resolves when the profiles are
+   * known, or after a short timeout.
+   */
   async load(userIds: string[]): Promise<void> {
     const loadOne = (userId: string) =>
       new Promise<void>((resolve) => {
@@ -72,7 +81,10 @@ export class People {
     return this.profile(userId)?.displayName || userId
   }
 
-  /** Returns the name, with the id if ids are shown, for a sentence in which it matters who is meant. */
+  /**
+   * Returns the user's name, followed by their id if ids are shown. Use it in a sentence in which
+   * it matters exactly who is meant.
+   */
   labelOf(userId: string): string {
     const name = this.nameOf(userId)
     if (name === userId) return userId
@@ -126,10 +138,13 @@ export class People {
   }
 }
 
-/** No user id has a space. */
+/** The space keeps this key distinct from all user ids, which cannot contain one. */
 const groupKey = ({ id }: Conversation): string => `group ${id}`
 
-/** Returns an object URL, unless the image is damaged or too large. Loading reads its size without decoding it. */
+/**
+ * Returns an object URL for an image, unless the image is damaged or too large. Loading the image
+ * to check it only reads its dimensions, and does not decode the pixels.
+ */
 async function toSafeUrl(blob: Blob): Promise<string | undefined> {
   const image = new Image()
   await new Promise((resolve) =>
@@ -141,5 +156,5 @@ async function toSafeUrl(blob: Blob): Promise<string | undefined> {
   return undefined
 }
 
-/** Gives components that have no `chat` the page's `People`. */
+/** The Svelte context that provides the page's `People` to components that have no `chat`. */
 export const [getPeople, setPeople] = createContext<People>()

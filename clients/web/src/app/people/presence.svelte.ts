@@ -3,15 +3,21 @@
 import { createSubscriber } from 'svelte/reactivity'
 import type { Client, Presence } from '@synod/sdk'
 
-/** Scrolling changes the watched users with every row, and each change is a request. */
+/**
+ * Changes to the watched users are batched for this long. Scrolling changes them with every row,
+ * and each change would otherwise be a request.
+ */
 const BATCH_MS = 200
-/** The cluster's limit. */
+/** The most users that the cluster lets one connection watch. */
 const WATCHED_MAX = 500
 
 export class PresenceWatcher {
   readonly #client: Client
   #presence = $state.raw<Record<string, Presence | undefined>>({})
-  /** For each watched user, the function that makes an effect a reader. */
+  /**
+   * For each watched user, the function that registers the running effect as a reader of that
+   * user's presence.
+   */
   // eslint-disable-next-line svelte/prefer-svelte-reactivity -- It is filled while rendering.
   readonly #trackers = new Map<string, () => void>()
   #isScheduled = false
@@ -21,7 +27,9 @@ export class PresenceWatcher {
     this.#client = client
   }
 
-  /** Call it in an effect or a template. */
+  /**
+   * Returns a user's presence, and watches that user. It only works inside an effect or a template.
+   */
   of(userId: string): Presence | undefined {
     if (userId === this.#client.userId || !$effect.tracking()) return undefined
     const track =

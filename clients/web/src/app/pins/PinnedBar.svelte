@@ -16,7 +16,7 @@
   let clicks = $state(0)
   let showsAll = $state(false)
   const pins = $derived(conversation.pins ?? [])
-  /** Counted from the newest. */
+  /** The index of the pin that is shown, counted from the newest. */
   const index = $derived(clicks % pins.length)
   const seq = $derived(pins.at(-1 - index)!)
   /** Only the pins that the user steps to are fetched. */

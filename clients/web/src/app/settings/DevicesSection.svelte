@@ -8,7 +8,10 @@
   import { observe } from '../common/observe'
   import { t } from '../i18n'
 
-  /** A device collects its approval within seconds, and nothing announces that. */
+  /**
+   * How often the list of devices is polled. A device learns within seconds that it has been
+   * approved, but no event announces that to the other devices.
+   */
   const REFRESH_INTERVAL_MS = 2_000
 
   const { chat }: { chat: Chat } = $props()

@@ -4,7 +4,10 @@
   import Confirm from '../../ui/Confirm.svelte'
   import { t } from '../i18n'
 
-  /** A check that takes longer, for example without a connection, counts as a loss. */
+  /**
+   * The timeout for checking whether signing out would lose history. If the check times out, for
+   * example because there is no connection, the dialog assumes that history would be lost.
+   */
   const CHECK_TIMEOUT_MS = 12_000
 
   const { chat, close }: { chat: Chat; close: () => void } = $props()

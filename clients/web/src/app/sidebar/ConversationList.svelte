@@ -21,7 +21,10 @@
     chat.connection.showOffline ? t('sidebar.moreOffline') : t('log.loading'),
   )
 
-  /** `loadMore` does nothing while the list is loading. */
+  /**
+   * Extends the list. It first waits for any load in progress, because `source.loadMore` does
+   * nothing while the list is loading.
+   */
   async function loadMore() {
     const { length } = conversations
     const loaded = await source.load()

@@ -14,7 +14,12 @@
     close: () => void
   }
   const { chat, conversation, anchor, close }: Props = $props()
-  /** `Menu` closes before it runs an item. Our own `close` waits for an effect, so that Delete can still open its dialog. */
+  /**
+   * What is currently shown.
+   *
+   * `Menu` closes before it runs the chosen item. So our own `close` is only called later, from an
+   * effect, which lets the Delete item open its dialog first.
+   */
   let step = $state<'menu' | 'closed' | 'delete'>('menu')
 
   const items = $derived.by((): MenuItem[] => {

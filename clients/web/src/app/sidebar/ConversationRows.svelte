@@ -31,7 +31,8 @@
   const closeMenu = () => (menu = undefined)
 
   function openMenu(conversation: Conversation, anchor: Anchor): boolean {
-    // The cluster has no entry for a conversation that has only a draft.
+    // A conversation that has only a draft gets no menu, because the cluster has no list entry for
+    // the menu to change.
     if (conversation.peer.kind === 'direct' && conversation.last === 0) return false
     menu = { conversation, anchor }
     return true
@@ -62,7 +63,10 @@
     }
   }
 
-  /** Looking up a name tells the cluster a word of the draft, so an encrypted one stays as it is. */
+  /**
+   * Returns the preview of a draft. In an encrypted conversation, mentions are not resolved to
+   * names, because looking up a mentioned user would reveal a word of the draft to the cluster.
+   */
   function draftPreview({
     draft,
     draftFiles = 0,
@@ -76,7 +80,10 @@
     return previewText({ text: draft, mentions: mentionCandidates(draft) }, chat)
   }
 
-  /** Returns the time of the message in the preview. An imported one is older than its conversation. */
+  /**
+   * Returns the time of the message in the preview. This can differ from the conversation's `at`,
+   * because an imported message is older than its conversation.
+   */
   function previewTime({ id, lastMessage, at }: Conversation): number {
     return (
       chat.inbox.waiting.findLast((message) => message.conversation === id)?.at ??

@@ -12,7 +12,10 @@
   let title = $state('')
   let problem = $state('')
   let sheet = $state<Sheet>()
-  /** This dialog closes before that of a channel opens, so that the focus later returns to the same button. */
+  /**
+   * The state of the "new channel" dialog. It opens only after this dialog has closed, so that the
+   * focus returns to the same button when it closes too.
+   */
   let channel = $state<'wanted' | 'open'>()
   const mayCreateGroup = $derived(chat.access.policies.createGroup !== 'backend')
   const isGroup = $derived(

@@ -52,10 +52,14 @@
         server: previous.server === 'complete' ? page.server : previous.server,
       }
     } else found = page ?? previous ?? { messages: [], server: 'complete' }
-    // While the server indexes a large history, each attempt finds older messages.
+    // If the server is still indexing a large history, search again later. Each attempt finds older
+    // messages.
     if (page?.indexing) fetchLater(previous)
   }
-  /** A list that is limited to a tag must not lead to other conversations. */
+  /**
+   * If the list is limited to a tag, keeps only the messages of conversations with that tag, so
+   * that a search result cannot lead to another conversation.
+   */
   async function withTag(messages: Message[]): Promise<Message[]> {
     const { tag } = chat.host
     if (!tag) return messages
@@ -86,7 +90,10 @@
     return () => search.abort()
   })
 
-  /** A hit's group may be too old to be in the list. */
+  /**
+   * Returns the title of a search result's group. It may have to be fetched, because the group may
+   * be too old to be in the loaded list.
+   */
   function groupTitleOf({ conversation, peer }: Message): Promise<string> {
     const title =
       groupTitles.get(conversation) ??

@@ -32,7 +32,10 @@
       (chat.access.policies.startDirect !== 'backend' ||
         chat.access.policies.createGroup !== 'backend'),
   )
-  /** The archive's size is known only if the recent conversations are all that there are. */
+  /**
+   * The size of the archive is known only if the list of recent conversations is the user's whole
+   * list.
+   */
   const isComplete = $derived(!chat.inbox.recent.hasMore)
   const archived = $derived(
     chat.inbox.recent.conversations.filter(

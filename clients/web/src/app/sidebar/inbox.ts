@@ -8,7 +8,10 @@ export interface UnreadCount {
   capped: boolean
 }
 
-/** Follows each conversation's notification level, as `GET /v1/unread` does. */
+/**
+ * Adds up the unread counts. It respects each conversation's notification level, as
+ * `GET /v1/unread` does.
+ */
 export function unreadTotal(
   conversations: Pick<
     Conversation,
@@ -22,7 +25,10 @@ export function unreadTotal(
   }
 }
 
-/** Keeps the order within the pinned conversations and within the others. */
+/**
+ * Moves the pinned conversations to the front. The order within the pinned conversations, and
+ * within the others, is kept.
+ */
 export function pinnedFirst(conversations: Conversation[]): Conversation[] {
   return [
     ...conversations.filter(({ pinned }) => pinned),

@@ -1,6 +1,9 @@
 // Matching of conversation names. Messages are searched by the server.
 
-/** English uses the root collation, in which no accented letter is a letter of its own. */
+/**
+ * Compare with the English collation. It is Unicode's root collation, which treats every accented
+ * letter as a variant of its base letter.
+ */
 const { compare } = new Intl.Collator('en', { sensitivity: 'base' })
 
 /** Removes differences that the collation keeps, such as the dotless i and the hamza on an alef. */

@@ -14,7 +14,7 @@ export function counterpartOf({ peer, managed, otherMembers }: Conversation): st
 export class Access {
   /** The ids of the blocked users. */
   blocked = $state.raw<string[]>([])
-  /** The cluster's defaults until the real ones are known. */
+  /** The cluster's policies. Until they have been fetched, these are the default policies. */
   policies: Policies
 
   constructor(
@@ -28,7 +28,10 @@ export class Access {
     if (client.connection.getSnapshot().status === 'online') this.refreshBlocked()
   }
 
-  /** Returns whether the application has left a part of the interface on. Reactive. */
+  /**
+   * Returns whether a part of the interface is shown, which it is unless the application has
+   * switched it off. Reactive.
+   */
   shows(feature: Feature): boolean {
     return !this.host.hidden?.includes(feature)
   }
@@ -36,7 +39,8 @@ export class Access {
   /** Returns whether to offer an action: the cluster allows it, and the application has left it on. Reactive. */
   can(conversation: Conversation, action: Capability & Feature): boolean {
     const { startEncryption, setRetention } = this.policies
-    // A conversation that does not exist yet has no entry that would reflect the policies.
+    // Check the policies directly, because a conversation that does not exist yet has no list entry
+    // that would reflect them.
     if (action === 'encrypt' && startEncryption !== 'anyone') return false
     if (action === 'retention' && setRetention !== 'anyone') return false
     return this.shows(action) && can(conversation, action)
@@ -52,7 +56,10 @@ export class Access {
     return this.blocked.includes(counterpartOf(conversation) ?? '')
   }
 
-  /** Picks up the blocks of the user's other devices. After a failure, the stored list applies. */
+  /**
+   * Fetches the blocked users, to pick up blocks that were made on the user's other devices. If
+   * that fails, the stored list stays in use.
+   */
   refreshBlocked(): void {
     this.client.blocks.fetch().catch(() => {})
   }

@@ -11,7 +11,7 @@ export class Connection {
   showOffline = $state(false)
   readonly online = $derived(this.state.status === 'online')
   readonly suspended = $derived(this.state.error?.code === 'suspended')
-  /** Nodes answer, but none can serve. */
+  /** Nodes answer, but none of them can serve requests. */
   readonly isUnavailable = $derived(
     this.state.error?.code === 'unavailable' && (this.showOffline || this.online),
   )

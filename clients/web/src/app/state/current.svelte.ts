@@ -1,4 +1,5 @@
-// `chat.current`: the open conversation. It has the window on its messages, and what is open on top of it.
+// `chat.current`: the state of the open conversation. It holds the window on the conversation's
+// messages, and whatever is open on top of them, such as a menu or a dialog.
 
 import type { Draft, Message, Peer, Timeline, TimelineSnapshot } from '@synod/sdk'
 import type { Anchor } from '../../ui/gestures'
@@ -14,10 +15,16 @@ import { t } from '../i18n'
 
 /** The most messages rendered at a time. Distant ones are dropped and reloaded on demand. */
 const SHOWN_MAX = 300
-/** The latest streamed answers, which are shown at their full length. Anyone can stream, and long text is slow to lay out. */
+/**
+ * How many of the latest streamed answers are shown at their full length. The number is limited
+ * because anyone can stream, and long text is slow to lay out.
+ */
 const STREAMED_MAX = 3
 
-/** The menu of a message. `reply` and `edit` lead to the composer of the log that it was opened in. */
+/**
+ * A request to open the menu of a message. `reply` and `edit` act on the composer of the log in
+ * which the menu was opened.
+ */
 export interface MessageMenuRequest {
   message: Message
   anchor: Anchor
@@ -31,10 +38,16 @@ export type MessageDialog =
   | { action: 'react'; message: Message; anchor: Anchor }
 
 export class CurrentConversation {
-  /** The conversation that the host has chosen. It is the `conversation` once it has been read from the store. */
+  /**
+   * The peer of the conversation that the host has chosen. `conversation` refers to the same
+   * conversation once that has been read from the store.
+   */
   selected = $state.raw<Peer>()
   view = $state.raw<TimelineSnapshot | undefined>()
-  /** The `answerKey`s of the answers that were last streamed to it, finished or not. */
+  /**
+   * The `answerKey`s of the latest answers that were streamed to this conversation, whether
+   * finished or not.
+   */
   streamed = $state.raw<string[]>([])
   /** The message that follows the divider of new messages; 0 for none. */
   dividerSeq = $state(0)
@@ -44,7 +57,7 @@ export class CurrentConversation {
   highlightedSeq = $state(0)
   /** The root of the open thread; 0 for none. */
   threadRoot = $state(0)
-  /** By conversation and root. They last until the page closes. */
+  /** The drafts of threads, keyed by conversation and root. They last until the page closes. */
   // eslint-disable-next-line svelte/prefer-svelte-reactivity -- A draft is read when its thread opens.
   readonly threadDrafts = new Map<string, Draft>()
   /** The bar that searches this conversation is open. */
@@ -151,7 +164,10 @@ export class CurrentConversation {
     void this.#opened?.timeline.jumpTo()
   }
 
-  /** Until a newly opened conversation has its first snapshot, the log still shows the previous one. */
+  /**
+   * Marks messages as seen. The call is ignored until a newly opened conversation has its first
+   * snapshot, because until then the log still shows the previous conversation.
+   */
   markSeen(first: number, last: number): number {
     return this.#opened && this.#opened.id === this.conversation?.id
       ? this.#opened.timeline.markSeen(first, last)
@@ -163,7 +179,9 @@ export class CurrentConversation {
     const opened = this.#opened
     if (!opened) return
     if (!this.atEnd) {
-      // A window that is full of hidden messages drops the newest ones, and must not move back and forth.
+      // Loading older messages may have filled the window with hidden ones, so that the window
+      // dropped the newest messages. In that case, stop loading older ones, or the window would
+      // move back and forth forever.
       if (opened.filling) opened.filling = 'full'
       this.loadNewer()
     } else if (opened.filling !== 'full' && (this.view?.messages.length ?? 0) < SHOWN_MAX) {

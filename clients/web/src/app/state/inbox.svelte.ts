@@ -4,7 +4,10 @@ import { SvelteMap } from 'svelte/reactivity'
 import type { Client, ConversationList } from '@synod/sdk'
 
 export class Inbox {
-  /** The most recent conversations. With `hasMore`, the user has others: ask the client for those. */
+  /**
+   * The most recent conversations. If `hasMore` is set, the user has older ones too, which must be
+   * requested from the client.
+   */
   recent = $state.raw<ConversationList>({
     conversations: [],
     pending: [],

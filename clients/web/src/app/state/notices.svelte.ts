@@ -6,7 +6,10 @@ import { formatProblem, messageSummary } from '../format'
 import { t } from '../i18n'
 
 const NOTICE_MS = 10_000
-/** Of a burst of messages, only the first are announced to screen readers. */
+/**
+ * If many messages arrive at once, only this many of the first ones are announced to screen
+ * readers.
+ */
 const ANNOUNCED_MAX = 5
 
 export class Notices {
@@ -22,13 +25,15 @@ export class Notices {
 
   constructor(private readonly chat: Chat) {
     const { client } = chat
-    // Either may quote a message of the previous user.
+    // Clear the announcement and the text when the session changes, because either may quote a
+    // message of the previous user.
     client.on('session', () => (this.announcement = this.text = ''))
     client.on('message', ({ message, own }) => {
       if (!own) this.#announce(message)
     })
     client.on('error', (error) => {
-      // This lasts as long as the page, and concerns only encrypted conversations, which show it.
+      // A `crypto_blocked` error lasts as long as the page and affects only encrypted
+      // conversations, so those conversations show it instead of a general notice.
       if (error instanceof SynodError && error.code === 'crypto_blocked')
         this.encryptionBlocked = error.problem
       else this.showError(error)
@@ -39,15 +44,22 @@ export class Notices {
     clearTimeout(this.#noticeTimer)
   }
 
-  /** Does not wait for a call that is queued while offline, and shows its failure whenever that comes. */
+  /**
+   * Watches a call without waiting for it, since it may stay queued while offline. If the call
+   * fails at any later time, the failure is shown.
+   */
   watch(call: Promise<unknown>): void {
     call.catch((error: unknown) => {
-      // The call stays in the storage, and the next client sends it.
+      // `closed` is not a failure. The call stays queued in the storage, and the next client sends
+      // it.
       if (!(error instanceof SynodError && error.code === 'closed')) this.showError(error)
     })
   }
 
-  /** Runs a call. Returns an error message for display, or an empty string on success. `texts` has the caller's own, by code. */
+  /**
+   * Runs a call. Returns an error message for display, or an empty string on success. `texts` lets
+   * the caller supply its own messages, keyed by error code.
+   */
   async attempt(call: () => Promise<unknown>, texts: Record<string, string> = {}): Promise<string> {
     try {
       await call()

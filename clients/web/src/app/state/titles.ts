@@ -21,15 +21,18 @@ export class Titles {
     return this.host.titleOf?.(conversation)
   }
 
-  /** Returns the name of the group or of the other user. A small group without a name has those of its members. Reactive. */
+  /**
+   * Returns the name of the group or of the other user. A small group without a name is called by
+   * the names of its members. Reactive.
+   */
   standard({ peer, title, unnamed, otherMembers }: Conversation): string {
     if (peer.kind === 'direct') return this.people.nameOf(peer.name)
     return (unnamed && this.#namesOf(otherMembers)) || title
   }
 
   /**
-   * Returns the names that tell a small managed group from others with its title. A seller may have ten
-   * that are called "Road bike". Reactive.
+   * Returns the member names that distinguish a small managed group from others with the same
+   * title. For example, a seller may have ten groups that are called "Road bike". Reactive.
    */
   membersBeside({ unnamed, managed, otherMembers }: Conversation): string {
     return managed && !unnamed ? this.#namesOf(otherMembers) : ''

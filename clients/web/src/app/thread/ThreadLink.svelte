@@ -9,7 +9,10 @@
   const { chat, message }: { chat: Chat; message: Message | PendingMessage } = $props()
   const seq = $derived('seq' in message ? message.seq : 0)
   const count = $derived(chat.current.view?.replyCounts[seq] ?? 0)
-  /** A reply that quotes a message says by that what it belongs to. */
+  /**
+   * A reply that quotes a message needs no link to its thread, because the quote already shows what
+   * it belongs to.
+   */
   const thread = $derived(
     ('seq' in message && message.deleted) || message.replyTo ? undefined : message.thread,
   )

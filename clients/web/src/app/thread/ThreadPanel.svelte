@@ -62,7 +62,10 @@
     await tick()
     tree.getElementById(id)?.focus({ preventScroll: true })
   }
-  /** Escape first cancels a reply or an edit. */
+  /**
+   * Handles Escape. It cancels an edit or a reply if one is in progress, and otherwise closes the
+   * panel.
+   */
   function dismiss() {
     if (editing) editing = undefined
     else if (replying) replying = undefined

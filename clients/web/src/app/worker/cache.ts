@@ -1,7 +1,7 @@
 // Caches the app's static files, so that it opens offline. It never handles API requests.
 
 const CACHE_NAME = 'synod-shell-1'
-/** After this long, the cached page is served instead. */
+/** If the network has not delivered the page after this long, the cached page is served instead. */
 const NETWORK_TIMEOUT_MS = 1500
 
 /**

@@ -5,7 +5,8 @@ import { findConversation, notificationData, parsePush, showNotification } from 
 import { t } from '../i18n'
 import { cacheShell, respondTo } from './cache'
 
-// TypeScript's library for workers conflicts with that for pages, so these declare what is used of it.
+// TypeScript's type library for workers conflicts with the one for pages, so these interfaces
+// declare the parts of the worker API that are used here.
 interface WorkerEvents {
   install: object
   activate: object
@@ -45,7 +46,10 @@ async function onPush(data: WorkerEvents['push']['data']): Promise<void> {
   )
 }
 
-/** Uses the most recently focused tab, or a new one. notifications/notifications.svelte.ts does the rest. */
+/**
+ * Opens a conversation in the most recently focused tab, or in a new tab. In the tab,
+ * notifications/notifications.svelte.ts then shows the conversation.
+ */
 async function openConversation(id: string): Promise<void> {
   const tab = (await self.clients.matchAll({ type: 'window', includeUncontrolled: true })).find(
     ({ url }) => new URL(url).pathname === '/',

@@ -7,7 +7,7 @@
   import Table from './Table.svelte'
 
   const ROWS_MAX = 50
-  /** The list visits every shard. */
+  /** Listing the dead letters visits every shard, so it is repeated rarely. */
   const INTERVAL_MS = 30_000
 
   const { model }: { model: Model } = $props()

@@ -7,7 +7,7 @@
   import { formatClockTime, formatMilliseconds, formatNumber, nodeName, t } from '../text'
   import type { Traffic } from '../traffic'
 
-  /** Distinct on both backgrounds. */
+  /** Colours that are easy to tell apart on both the light and the dark background. */
   const COLOURS = [
     '#1f9e89',
     '#d9822b',
@@ -25,7 +25,8 @@
   const { model, metric }: { model: Model; metric: keyof Traffic } = $props()
   const format = $derived(metric === 'p50' || metric === 'p99' ? formatMilliseconds : formatNumber)
   const isDark = new MediaQuery('prefers-color-scheme: dark')
-  // A string, so that the plot is rebuilt only when the nodes change.
+  // The node ids, joined into a string so that they compare by value. The plot is then rebuilt only
+  // when the nodes change.
   const nodeIds = $derived(
     JSON.stringify(model.cluster.value?.overview.nodes.map(({ node }) => node) ?? []),
   )

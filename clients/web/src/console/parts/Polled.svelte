@@ -4,7 +4,7 @@
   import type { Poll } from '../poll.svelte'
   import { formatDuration, t } from '../text'
 
-  /** A value is out of date once its next read is this late. */
+  /** A value counts as out of date once its next read is overdue by this long. */
   const LATE_MS = 4_000
 
   type Source = Pick<Poll<Value>, 'value' | 'error' | 'readAt' | 'intervalMs'>

@@ -23,7 +23,8 @@
   let amount = $state<number | null>(Number(initial) / sizes[initialUnit])
 
   const value = $derived(units ? (amount ?? 0) * sizes[unit] : choice)
-  // 0 keeps everything.
+  // A limit erases data if it is lowered or newly set. The value 0 means that there is no limit, so
+  // everything is kept.
   const isErasing = $derived(
     erases === true && Number(value) > 0 && (initial === 0 || value < initial),
   )

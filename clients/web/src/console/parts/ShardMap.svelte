@@ -14,7 +14,8 @@
 
   const { view }: { view: ClusterView } = $props()
   let width = $state(0)
-  // The groups wrap into several tables instead of scrolling. These lengths are those of the style below.
+  // If the Raft groups do not fit in the width, they are split over several tables instead of
+  // scrolling. The pixel lengths here must match the style below.
   const columnsMax = $derived(Math.max(4, Math.floor((width - 84) / 26)))
   const tables = $derived.by(() => {
     const count = Math.ceil(view.shards.length / columnsMax)

@@ -10,7 +10,7 @@
 
   const { minute, hour, day } = TIME_UNITS
   const PERIODS = [5 * minute, hour, day, 7 * day, 90 * day]
-  /** Most requests for one period, of 1,000 records each. */
+  /** The most requests that are made for one time period. Each fetches up to 1,000 records. */
   const REQUESTS_MAX = 10
   const PAGE_ROWS = 50
   const INTERVAL_MS = 30_000

@@ -19,11 +19,20 @@
 
   const { model }: { model: Model } = $props()
   let cursors = $state<string[]>([])
-  /** The ids of the messages that were deleted from this screen. A report does not say whether its message still exists. */
+  /**
+   * The ids of the messages that the operator has deleted using this screen. They are tracked here
+   * because a report does not say whether its message still exists.
+   */
   const deleted = new SvelteSet<string>()
-  /** The same for reactions, by the message's id and the user. */
+  /**
+   * The reactions that the operator has removed using this screen, identified by the message's id
+   * and the user.
+   */
   const removed = new SvelteSet<string>()
-  /** By the report's id and the file's URI. Empty while the file downloads, and then why that failed. */
+  /**
+   * The state of file downloads, keyed by the report's id and the file's URI. The value is empty
+   * while the file downloads, and holds the reason if the download fails.
+   */
   const downloads = new SvelteMap<string, string>()
   const poll = new Poll(
     (query) => model.api.call('get', '/v1/admin/reports', { query }),

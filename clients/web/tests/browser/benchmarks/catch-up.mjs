@@ -1,5 +1,5 @@
-// How a page takes in the messages that arrived while it was closed. Counts and CPU times are
-// comparable between runs on a busy machine; the elapsed time is not.
+// Measures how a page processes the messages that arrived while it was closed. On a busy machine,
+// counts and CPU times are comparable between runs, but the elapsed time is not.
 
 import { keyPackageCount, waitForKeyPackages } from '../support/encryption.mjs'
 import {
@@ -15,7 +15,10 @@ import {
 } from '../support/harness.mjs'
 
 const MESSAGES = Number(process.env.SYNOD_MESSAGES ?? 3_000)
-/** Fewer, because a device sends encrypted messages one at a time. */
+/**
+ * The encrypted scenario uses fewer messages, because a device sends encrypted messages one at a
+ * time.
+ */
 const ENCRYPTED_MESSAGES = Number(process.env.SYNOD_ENCRYPTED_MESSAGES ?? 500)
 const CATCH_UP_TIMEOUT_MS = 100_000
 
@@ -137,7 +140,8 @@ function instrument(last) {
     if (table.name !== 'conversations' || !(row.announced >= last)) return
     table.transaction.addEventListener('complete', () => {
       counts['ms until stored'] ??= performance.now() - startedAt
-      // Includes the rendering that follows.
+      // Wait until the page is idle, so that the counts include the rendering that follows the
+      // write.
       requestIdleCallback(() => {
         globalThis.result ??= Object.fromEntries(Object.entries(counts).sort())
       })

@@ -80,7 +80,7 @@ scenario(
       await ivo.openDirect('joy-frozen', page)
       await ivo.sees('one', page)
     }
-    // On a busy machine, a later tab may have taken the connection.
+    // Find out which tab is the leader. On a busy machine, it may not be the tab that opened first.
     const leader = await until('a tab leads', async () => {
       for (const page of tabs) if (await isLeader(page)) return page
     })

@@ -44,7 +44,8 @@ scenario(
     await inspect(page, 'level')
     await page.getByRole('button', { name: 'Mark as unread' }).click()
     await rowOf(other, /Harbour.*Only mentions.*Marked as unread/).waitFor()
-    // A new connection must not confirm the earlier reading again, which would remove the mark.
+    // After reconnecting, the client must not confirm the earlier read again, because that would
+    // remove the unread mark.
     await goOffline()
     await goOnline()
     await friend.send(team, 'plain')

@@ -162,7 +162,7 @@ scenario(
     await below.scrollIntoViewIfNeeded()
     await until('all is read', async () => (await unread()) === 0)
 
-    // The first element had the connection.
+    // Remove the first element, which owned the shared connection.
     await below.evaluate((element) => element.remove())
     await seller.send({ receiverId, messageText: 'Sent', custom: { order: 9 } })
     await page.getByText('Order 9').waitFor()

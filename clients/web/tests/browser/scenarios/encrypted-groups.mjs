@@ -1,5 +1,7 @@
-// Encrypted groups of SDK clients and terminals whose members change. A member must be able to read all
-// that was sent while it had keys, and nobody may be blamed. `SYNOD_GROUP_SEEDS=1-40` runs more seeds.
+// Tests encrypted groups of SDK clients and terminal clients while their members change.
+//
+// A member must be able to read everything that was sent while it had keys, and no member may be
+// blamed for an invalid handshake. `SYNOD_GROUP_SEEDS=1-40` runs more seeds.
 
 import assert from 'node:assert/strict'
 import { createClient, group, memoryStorage } from '@synod/sdk'
@@ -20,11 +22,17 @@ const [FIRST_SEED, LAST_SEED = FIRST_SEED] = (process.env.SYNOD_GROUP_SEEDS ?? '
   .map(Number)
 const USERS = 5
 const STEPS = 12
-/** What either client shows for a message that it should have been able to read, or a member that it blames. */
+/**
+ * Matches what either client shows when it cannot read a message that it should be able to read, or
+ * when it blames a member.
+ */
 const SIGNS_OF_FAILURE =
   /\((invalid|forged|gone|clear)\)|broke the encryption|hidden:|keys are gone/
 
-/** Returns a function that picks an item of a list, the same ones for the same seed (mulberry32). */
+/**
+ * Returns a function that picks a random item of a list. The same seed gives the same sequence of
+ * picks (mulberry32).
+ */
 function picker(seed) {
   return (items) => {
     seed = (seed + 0x6d2b79f5) | 0
@@ -67,7 +75,8 @@ function sdkDevice(user, groupId) {
 async function rustTerminal(user, groupId) {
   const terminal = await terminalDevice(user)
   return {
-    // Outside the group it opens the user's own notes, which is enough to publish a key package.
+    // If the user is not in the group, the terminal opens their conversation with themselves, which
+    // is enough to publish a key package.
     open: (isMember) => terminal.open(isMember ? groupId : user),
     close: terminal.close,
     encrypt: () => terminal.send('/encrypt'),
@@ -89,7 +98,7 @@ class Group {
     this.id = id
   }
 
-  /** Creates a device that has published its key package, and is absent. */
+  /** Creates a device, waits until it has published its key package, and then closes it. */
   async newDevice(user, kind) {
     const known = this.#devicesOf(user).length
     if (known === 0) await account(user, { password: passwordOf(user) })
@@ -144,7 +153,10 @@ class Group {
     device.isPresent = false
   }
 
-  /** Has the user of the device `adder` add `user`. That device then gives keys to the new member's. */
+  /**
+   * Makes the user of the device `adder` add `user` to the group. `adder` then gives keys to the
+   * new member's devices.
+   */
   async add(user, adder) {
     await this.arrive(adder)
     this.#steps.push(`${adder.name} adds ${user}`)
@@ -178,11 +190,12 @@ class Group {
   }
 
   async remove(user) {
-    // A former member gets no backlog, so each of its devices catches up first.
+    // A removed member gets no backlog, so let each of the user's devices catch up before the
+    // removal.
     for (const device of this.#devicesOf(user)) {
       await this.arrive(device)
       await this.depart(device)
-      // If they come back, their timeline starts there.
+      // If the user is added again, their timeline starts at that point.
       device.expected = []
     }
     this.#steps.push(`${user} is removed`)
@@ -209,8 +222,9 @@ class Group {
       console.log(`The sender shows:\n${await sender.driver.shown()}`)
       throw error
     })
-    // The cluster accepts a message of an earlier epoch, which a device that has joined since cannot read.
-    // So those who are present must have seen the newest keys before they write.
+    // Wait until every open device has caught up, so that it has the newest keys before it writes.
+    // The cluster would accept a message of an earlier epoch, but a device that has joined since
+    // that epoch could not read it.
     for (const reader of readers) if (reader.isPresent) await this.check(reader)
   }
 
@@ -251,13 +265,14 @@ scenario('of four devices the first two leave, and a browser and a terminal go o
     send: (text) => person.send(text),
     shown: () => person.page.getByRole('log').innerText(),
   })
-  // One at a time, so that the first two have the left half of the ratchet tree.
+  // Add the members one at a time, so that the first two occupy the left half of the ratchet tree.
   await four.create(first, [second.user])
   for (const user of [person.name, terminal.user]) await four.add(user, first)
   await four.finish()
   for (const { user } of [first, second]) await four.remove(user)
   await four.finish()
-  // The change of keys that a new device makes must work in the half-empty tree too.
+  // A new device changes the group's keys when it joins. That must also work while half of the
+  // ratchet tree is empty.
   await four.write(await four.newDevice(terminal.user, 'sdk'))
   await four.finish()
 })

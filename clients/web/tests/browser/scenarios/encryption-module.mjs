@@ -28,7 +28,7 @@ function watchWorkers() {
   }
 }
 
-/** Exchanges encrypted messages, and checks that a worker did the page's part. */
+/** Exchanges encrypted messages, and checks that the page used a worker for the encryption. */
 async function chatEncrypted(person, friend) {
   await waitForKeyPackages(friend, person.name)
   await person.enableEncryption()
@@ -136,6 +136,6 @@ scenario('a policy that blocks WebAssembly leaves plain chat working, and is nam
     async () => (await chat.getByText('plain again').count()) > 0,
   )
   assert.deepEqual(requested.filter(isModule), [])
-  // Browsers log the violation.
+  // Ignore the errors that browsers log for the violation of the content security policy.
   person.errors = person.errors.filter((text) => !/WebAssembly/.test(text))
 })

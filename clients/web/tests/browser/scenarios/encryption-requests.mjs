@@ -100,7 +100,7 @@ scenario(
     await button('Send unencrypted').click()
     assert.equal((await friend.sees(person.name, 'first secret')).encryption, undefined)
 
-    // After a reload no call waits for the outcome, so the refused request stands.
+    // After a reload, no call is waiting for the outcome, so the refused request stays in place.
     await forbidEncryption()
     await requestWithoutConnection(person, 'second secret')
     await page.reload()

@@ -67,7 +67,8 @@ for (const first of ['browser', 'Rust device']) {
         async () => (await keyPackageCount(mal, victimName)) === 2,
       )
       await Promise.all([mal.openDirect(victimName), vic.openDirect(name)])
-      // The other device is paused, so that this one has to reset the group.
+      // Pause one of the two devices, so that the device named by `first` is the one that has to
+      // reset the MLS group.
       const pause = (paused) =>
         first === 'browser'
           ? rust.signal(paused ? 'SIGSTOP' : 'SIGCONT')
@@ -236,7 +237,7 @@ scenario('the cluster cannot read attachments of an encrypted conversation', asy
   })
   await xavi.send('see the plan')
   await yara.sees('plan.txt')
-  // With a space or a dot: base64 may spell any short word.
+  // Each pattern contains a space or a dot, because base64 could spell any short word by chance.
   assert.doesNotMatch(await stored(yara, 'xavi'), /plan\.txt|the plan|whole plan/)
   assert.equal(await yara.download('plan.txt'), 'the whole plan')
 })

@@ -88,7 +88,8 @@ scenario(
       await friend.send(person.name, text, { files: [file] })
       const message = person.message(text)
       const media = person.message(text).locator(kind)
-      // The log does not follow a message that is taller than the room below the last one that was read.
+      // Scroll explicitly. The log does not scroll to a new message that is taller than the space
+      // below the last read message.
       await message.scrollIntoViewIfNeeded()
       if (kind === 'audio') await message.getByRole('button', { name: `Play ${name}` }).click()
       for (const seconds of [0, 2]) await playFrom(media, seconds)

@@ -10,7 +10,7 @@ scenario(
   async () => {
     const [sam, tom] = await Promise.all([join('sam', { udp: true }), join('tom')])
     const node = proxy.node()
-    // This page is served directly by that node.
+    // Una's page bypasses the proxy, and is served directly by the node that the proxy uses.
     const una = await join('una', { url: cluster.plainUrl(node), trusts: true })
     await una.openDirect('tom')
     await una.send('my node lives')

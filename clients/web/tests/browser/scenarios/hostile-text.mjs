@@ -4,7 +4,7 @@ import assert from 'node:assert/strict'
 import { waitForKeyPackages } from '../support/encryption.mjs'
 import { join, peer, scenario, screenshot } from '../support/harness.mjs'
 
-/** Each is one character of 63 kB. */
+/** Each of these texts is a single grapheme cluster of 63 kB. */
 const LONG_CLUSTERS = [
   `a${'\u0301\u0316'.repeat(16_000)}`,
   `a${'\u0e33\u{1f3fd}'.repeat(9_000)}`,
@@ -12,7 +12,10 @@ const LONG_CLUSTERS = [
 ]
 const LEGITIMATE = 'Tiếng Việt, שָׁלוֹם, नमस्ते, น้ำ, 👩🏽\u200d🚀, 🇩🇪'
 
-/** Counts what the time of a layout depends on. */
+/**
+ * Checks the two sizes that the layout time depends on: the longest block and the longest grapheme
+ * cluster.
+ */
 async function assertBounded(page) {
   const { block, cluster } = await page.evaluate(() => {
     const texts = [...document.querySelectorAll('p, .cut')].map(({ textContent }) => textContent)
@@ -54,7 +57,8 @@ scenario(
     await hedda.send('encrypted now')
     await zalgo.sees(to, 'encrypted now')
 
-    // The markers keep these modifiers apart only until the text is formatted.
+    // In the last text, backticks split the skin tone modifiers into short runs. Formatting would
+    // remove the backticks, and so join the runs into one long cluster.
     for (const text of [...LONG_CLUSTERS, `${'\u{1f3fd}'.repeat(20)}\``.repeat(4)])
       await zalgo.send(to, text)
     await zalgo.send(to, `${'aא'.repeat(21_000)} the end`)

@@ -113,7 +113,8 @@ scenario(
     await page.keyboard.press('Escape')
     await seesHistory()
     await berit.search('walrus', 'the final walrus')
-    // The server is asked only if there is a conversation that it can search.
+    // Add a plaintext conversation, because the client only asks the server if there is a
+    // conversation that the server can search.
     await (await account('bernd')).send({ receiverId: 'berit', messageText: 'not encrypted' })
     await page.getByRole('searchbox').fill('')
     await page.getByRole('link', { name: 'bernd' }).waitFor()

@@ -19,12 +19,15 @@ import {
   visit,
 } from '../support/harness.mjs'
 
-/** More than the first page and the first search by name cover together. */
+/** More conversations than the first page and the first search by name cover together. */
 const LARGE = 180
 const SMALL = 20
-/** A viewport's rows, with those beyond its edges and around the focus. */
+/**
+ * The most rendered rows: those in the viewport, plus those just beyond its edges and around the
+ * focused row.
+ */
 const RENDERED_MAX = 25
-/** More than one request for profiles returns. */
+/** More users than one request for profiles can return. */
 const CROWD = 120
 const LATENCY_MS = 150
 
@@ -45,8 +48,8 @@ function scrollTo(page, text) {
 const imports = new Map()
 
 /**
- * Imports an account once. Its oldest conversation is the group "Attic". Then follows one with each
- * customer, of whom number 0 is the oldest.
+ * Imports an account once. Its oldest conversation is the group "Attic". After that, it has one
+ * conversation with each customer, starting with customer number 0.
  */
 function importAccount(name, conversations) {
   const customers = range(conversations - 1).map((at) => `${name}-${at}`)
@@ -129,7 +132,8 @@ scenario(
     proxy.dropConnections()
     await until('the page asks for changes', () => lists()[0]?.includes('since='))
     await receives('Anybody?')
-    // Soon after an import the cluster reports many changes, and then the first pages replace them.
+    // Soon after an import, the cluster reports so many changes that the client reloads the first
+    // pages instead.
     assert.ok(lists().length <= 3, String(requests))
   },
 )
@@ -158,7 +162,7 @@ scenario(
     await until('the pin arrives', async () => (await position()) !== before.position)
     assert.deepEqual(await row(100).boundingBox(), before.box)
 
-    // On a phone, the list is at the same place after a conversation.
+    // On a phone, the list keeps its scroll position when the user returns from a conversation.
     await page.setViewportSize(PHONE)
     await row(100).click()
     await person.sees('Where is order 100?')

@@ -181,7 +181,7 @@ scenario(
     await until('the second file is under way', async () => (await fractions()) === '1,0.25,0')
     await inspect(page, 'uploading')
     await page.getByRole('button', { name: 'Do not send' }).click()
-    // The held request does not delay the next message.
+    // The upload request that the test is still holding back must not delay the next message.
     await person.send('instead')
     await friend.sees(person.name, 'instead')
     await until('the partial upload is deleted', () => uploads.includes('DELETE'))
@@ -234,7 +234,8 @@ scenario(
     )
     assert.deepEqual(await openUrls(), [])
 
-    // The middle was never fetched, so playing it needs the link, which now answers as an expired one does.
+    // The middle of the video was never fetched, so playing it needs the asset link. The link now
+    // responds as if it had expired.
     const expired = await video.evaluate(({ src }) => src)
     let refusals = 0
     const links = []
@@ -315,7 +316,8 @@ scenario(
     assert.equal(await microphones(), 'ended,ended')
     assert.equal((await friend.messages(person.name)).length, 1)
 
-    // The copy is not in the page's cache, so it streams.
+    // The friend sends a copy of the voice note back. The copy is not in the page's cache, so the
+    // page streams it.
     const durationMs = Number(/durationMs=(\d+)/.exec(uris[0])[1])
     const file = new File([await friend.client.files.download(uris[0])], 'note.webm', {
       type: 'audio/webm',
@@ -378,7 +380,7 @@ scenario('hostile attachments run no script and break nothing', async () => {
   await person.message('plaintext').getByRole('button', { name: 'Play list.mp4' }).click()
   await person.message('plaintext').getByText('This file is damaged').waitFor()
 
-  // The cluster cannot correct the types and names in an encrypted message.
+  // Repeat the attack with encryption, where the cluster cannot correct the files' types and names.
   await encrypt(attacker, person)
   const longName = `<img src=x onerror=alert(1)>${'W'.repeat(3_000)}\u202etxt.exe`
   await attacker.send(person.name, 'encrypted', {

@@ -65,7 +65,7 @@ scenario('every menu is wholly visible at each edge of a small screen', async ()
       const where = `the menu of ${text} at ${viewport.height} px`
       const items = page.getByRole('menu').locator('button')
       await isWhollyVisible(where, page.getByRole('dialog'))
-      // It scrolls if the screen is lower than it is.
+      // The menu scrolls if it is taller than the screen.
       await isWhollyVisible(`the start of ${where}`, items.first())
       if (viewport === PHONE && text === 'the newest') await screenshot(page, 'menu')
       await page.keyboard.press('End')

@@ -32,7 +32,8 @@ scenario(
     await page.keyboard.press('Escape')
     const worker = await serviceWorkerOf(nora)
 
-    // The open conversation is not notified, and a muted one is neither notified nor counted.
+    // The open conversation causes no notification. A muted conversation causes none either, and is
+    // not counted as unread.
     await nora.openDirect('noisy')
     await noisy.send({ receiverId: 'nora', messageText: 'in the open conversation' })
     await noel.send('nora', 'in **another** one')
@@ -49,7 +50,8 @@ scenario(
     await until('the title has no count', async () => (await page.title()) === 'noel · Synod')
     await screenshot(page, 'muted-list')
 
-    // Another device and this one both get a push, which leaves the page's own notification as it is.
+    // Both this device and another one get a push. The push must not change the notification that
+    // the page has already shown.
     const hook = {
       method: 'POST',
       headers: { 'content-type': 'application/json' },

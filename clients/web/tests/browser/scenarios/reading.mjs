@@ -79,7 +79,8 @@ scenario(
       'rhea',
       Array.from({ length: 3_000 }, (_, at) => `line ${at + 2}.`),
     )
-    // A new device, which opens the conversation before it has the list.
+    // Sign in on a new device, which opens the conversation before it has loaded the conversation
+    // list.
     const timeZone = 'Asia/Kolkata'
     const rhea = await join('rhea', { locale: 'nl-NL', timezoneId: timeZone })
     const { page } = rhea
@@ -122,7 +123,8 @@ scenario(
     await until('the end is in view', async () => (await visibleLines(rhea)).includes(3_001))
     assert.equal(await readsWhatIsVisible(rhea, reader), 3_001)
 
-    // A hidden page reads nothing, and does not scroll past what it has missed.
+    // A hidden page marks nothing as read, and does not scroll past the messages that the user has
+    // missed.
     await setHidden(rhea, true)
     await sendBulk(
       'rolf',

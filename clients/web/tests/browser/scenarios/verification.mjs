@@ -79,7 +79,8 @@ scenario(
     await button('The numbers match').click()
     await page.getByText('You have verified vince').waitFor()
     await inspect(page, 'verify-group')
-    // A number that changes while it is shown cannot be confirmed by mistake.
+    // If the safety number changes while it is shown, the user must not be able to confirm the new
+    // number by mistake.
     const tablet = await peerDevice('vince')
     await tablet.client.identity.reset()
     await tablet.send(group, 'from a new tablet')

@@ -1,5 +1,8 @@
-// An application on another origin, which embeds the built package in `elements/dist`. Its styles
-// and its content security policy are as unhelpful as those of real ones.
+// Test support: an application on another origin, which embeds the built package in
+// `elements/dist`.
+//
+// Like those of real applications, its styles and its content security policy make no allowances
+// for the elements.
 
 import { once } from 'node:events'
 import { readFile } from 'node:fs/promises'
@@ -70,10 +73,14 @@ async function serve(headers, requested) {
 }
 
 /**
- * Opens the application as a `Person`. The page has `shop.url`, `shop.tokenOf(user)` and the received
- * `shop.errors`. `embed` adds an element, and only then loads the package. `requested` lists the
- * paths that were fetched. With `usesCdn` the package comes from a third origin, and `directives` replaces
- * the part of the policy that encryption needs.
+ * Opens the application as a `Person`.
+ *
+ * The page provides `shop.url`, `shop.tokenOf(user)`, and `shop.errors` with the errors that it has
+ * received. `embed` adds an element, and only then loads the package. `requested` lists the paths
+ * that were fetched.
+ *
+ * With `usesCdn`, the package comes from a third origin. `directives` replaces the part of the
+ * content security policy that encryption needs.
  */
 export async function visitApplication(name, { usesCdn = false, directives } = {}) {
   const { host } = new URL(proxy.url)

@@ -1,4 +1,5 @@
-// The browsers, and checks of a page's appearance. `CHROMIUM` and `FIREFOX` name the programs.
+// Starts the browsers, and checks a page's appearance. The environment variables `CHROMIUM` and
+// `FIREFOX` name the browser executables.
 
 import assert from 'node:assert/strict'
 import { existsSync, rmSync } from 'node:fs'
@@ -14,16 +15,20 @@ const AXE = new URL('../../../node_modules/axe-core/axe.min.js', import.meta.url
 export const DESKTOP = { width: 1100, height: 760 }
 export const PHONE = { width: 375, height: 700 }
 
-/** Chromium uses only the last `--disable-features`, so this list replaces that of Playwright. */
+/**
+ * The Chromium features to disable. Chromium uses only the last `--disable-features` flag, so this
+ * list replaces Playwright's own list instead of adding to it.
+ */
 const DISABLED_FEATURES = [
-  // Each window would load these parts of the browser's own interface in further processes.
+  // With these features, each window would start extra processes for parts of the browser's own
+  // interface.
   'WebUIOmniboxPopup',
   'WebUIOmniboxAimPopup',
   'WebUIOmniboxFullPopup',
   'InitialWebUI',
   'WebUIReloadButton',
   'PreloadTopChromeWebUI',
-  // Each context would start a process that it never uses.
+  // With this feature, each browser context would start a spare process that it never uses.
   'SpareRendererForSitePerProcess',
   // Playwright relies on these being off.
   'AvoidUnnecessaryBeforeUnloadCheckSync',
@@ -47,9 +52,10 @@ export function openBrowser(name = 'chromium') {
 let firefoxDownloads
 
 /**
- * Drives a stock Firefox through WebDriver BiDi. Pages have the system's colour scheme. Do not find
- * an element by the name that `aria-labelledby` gives it: on any page, Firefox crashes when axe or
- * `allTextContents` then reads that name again.
+ * Drives a stock Firefox through WebDriver BiDi. Pages have the system's colour scheme.
+ *
+ * In these tests, do not find an element by the name that `aria-labelledby` gives it. On any page,
+ * Firefox crashes when axe or `allTextContents` later reads that name again.
  */
 async function openFirefox() {
   if (!existsSync(FIREFOX)) throw new Error('Firefox not found: apt-get install firefox-esr')
@@ -67,7 +73,8 @@ async function openFirefox() {
     downloadsPath: firefoxDownloads,
     firefoxUserPrefs,
   })
-  // Playwright sends this command for every context, and Firefox ESR does not have it.
+  // Intercept the command `emulation.setMediaFeaturesOverride`. Playwright sends it for every
+  // context, but Firefox ESR does not support it.
   const session = browser._connection.toImpl(browser)._browserSession
   const send = session.send.bind(session)
   session.send = async (method, parameters) =>
@@ -77,7 +84,10 @@ async function openFirefox() {
 
 const isFirefox = (page) => page.context().browser().browserType() === firefox
 
-/** Firefox is started with the permission, and cannot be given it later. */
+/**
+ * Grants a page the microphone permission. Does nothing in Firefox, which is started with the
+ * permission and cannot be given it later.
+ */
 export async function allowMicrophone(page) {
   if (!isFirefox(page)) await page.context().grantPermissions(['microphone'])
 }
@@ -88,7 +98,8 @@ export async function readDownload(page, action) {
     const [download] = await Promise.all([page.waitForEvent('download'), action()])
     return readFile(await download.path(), 'utf8')
   }
-  // Playwright gets no event when Firefox saves a blob. The file is empty until its `.part` is complete.
+  // Playwright gets no event when Firefox saves a blob, so watch the download directory. The new
+  // file stays empty until Firefox has finished writing its `.part` file.
   const before = await readdir(firefoxDownloads)
   await action()
   return until('the file is saved', async () => {
@@ -99,7 +110,10 @@ export async function readDownload(page, action) {
   })
 }
 
-/** Returns the colour schemes that a page can be given. `undefined` leaves it as it is. */
+/**
+ * Returns the colour schemes in which to check a page. `undefined` means that the page keeps its
+ * current scheme.
+ */
 const colorSchemesOf = (page) => (isFirefox(page) ? [undefined] : ['dark', 'light'])
 
 async function openChromium() {
@@ -131,7 +145,8 @@ export async function axe(page, where = page.url()) {
 export async function screenshot(page, name) {
   const directory = process.env.SYNOD_SCREENSHOTS
   if (!directory) return
-  // These would add a style sheet, which the content security policy refuses in Firefox.
+  // In Firefox, avoid hiding the caret and disabling animations. Either would add a style sheet,
+  // which the content security policy refuses there.
   const options = isFirefox(page) ? { caret: 'initial' } : { animations: 'disabled' }
   const original = page.viewportSize()
   for (const [size, viewport] of Object.entries({ desktop: DESKTOP, phone: PHONE })) {

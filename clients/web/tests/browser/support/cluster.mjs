@@ -1,6 +1,8 @@
-// A real three-node cluster on default settings, set up as an operator would. `SYNOD_BINARY` is the
-// program that runs it, on thirty ports above `SYNOD_PORT_BASE`. On an overloaded machine,
-// `SYNOD_SHARDS` lowers the number of shards, and with it the work of idle nodes.
+// Runs a real three-node cluster with default settings, set up as an operator would.
+//
+// `SYNOD_BINARY` names the executable. The cluster uses thirty ports above `SYNOD_PORT_BASE`. On an
+// overloaded machine, set `SYNOD_SHARDS` to lower the number of shards, which reduces the work that
+// idle nodes do.
 
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -15,7 +17,10 @@ import { until } from './until.mjs'
 const BINARY = process.env.SYNOD_BINARY ?? 'synod'
 const PORT_BASE = Number(process.env.SYNOD_PORT_BASE ?? 17_700)
 const SHARDS = process.env.SYNOD_SHARDS
-/** The only change to the defaults: scenarios receive push notifications on this machine. */
+/**
+ * The only change to the default settings. It lets the cluster send push notifications to a server
+ * on this machine, where the scenarios receive them.
+ */
 const LOCAL_PUSH = ['[push]', 'allow_plain = true', 'allow_private = true']
 const NODES = [1, 2, 3]
 /** Allows for bootstrapping on a busy machine. */
@@ -65,7 +70,10 @@ export async function startCluster(portOffset) {
     await Promise.all(NODES.map(kill))
     await rm(data, { recursive: true, force: true })
   }
-  /** Asks for the voters, because `synod health` also reports the delays of a busy machine. */
+  /**
+   * Waits until the shards are replicated. It checks each shard's voters directly, because
+   * `synod health` would also report the delays that a busy machine causes.
+   */
   async function waitUntilReplicated() {
     const token = (await readFile(join(data, 'synod', 'contexts', 'test.operator'), 'utf8')).trim()
     let report = ''
@@ -137,7 +145,10 @@ export async function startCluster(portOffset) {
       synod,
       /** The SDK's backend client, with an API key that has all scopes. */
       backend: createServerClient({ url: urls, ca, apiKey }),
-      /** Restarts the nodes that were killed, and waits until the cluster can lose one. */
+      /**
+       * Restarts the nodes that were killed, and waits until the cluster can survive the loss of
+       * one node.
+       */
       async prepareForFailure() {
         await Promise.all(NODES.filter((node) => !processes.has(node)).map((node) => start(node)))
         await waitUntilReplicated()

@@ -1,4 +1,5 @@
-// `synod demo --no-chaos`, whose nodes serve the pages that are embedded in `SYNOD_BINARY`.
+// Runs `synod demo --no-chaos`. Its nodes serve the pages that are embedded in the executable
+// `SYNOD_BINARY`.
 
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'

@@ -42,7 +42,10 @@ export async function startRustPeer(cluster, name, peer) {
       child.stdin.write(`${line}\n`)
     },
     receives: (text) => waitForOutput((one) => one.received === text),
-    /** Runs a line, and returns the first later output that has `field`. Throws if the command fails. */
+    /**
+     * Sends a command line to the program, and returns the first output after it that has `field`.
+     * Throws if the command fails.
+     */
     async run(line, field) {
       const earlier = new Set(output)
       child.stdin.write(`${line}\n`)

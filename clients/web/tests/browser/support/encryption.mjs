@@ -1,4 +1,5 @@
-// What the cluster holds for encrypted conversations. `user` is anything with a `name`.
+// Helpers that inspect what the cluster stores for encrypted conversations. A `user` argument is
+// any object with a `name`.
 
 import { cluster, until } from './harness.mjs'
 

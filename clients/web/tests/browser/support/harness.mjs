@@ -1,10 +1,11 @@
-// The harness of the browser tests. One process starts one cluster, proxy and browser, and runs
-// the scenarios of all files in `scenarios/` one after the other; see `chat.test.mjs`.
+// The harness of the browser tests. One process starts one cluster, proxy and browser, and runs the
+// scenarios of all files in `scenarios/` one after the other; see `chat.test.mjs`.
 //
-// A scenario takes the cheapest kind of user that can show its claim: `account` (REST calls only),
-// `peer` (the SDK in this process) or `join` (a browser context, by far the most expensive). The
-// harness closes them afterwards, and fails the scenario if a page logged an error. All scenarios
-// share the cluster, so each needs user names of its own and must undo changes of settings.
+// For each user, a scenario should use the cheapest kind that is enough for what it tests:
+// `account` (REST calls only), `peer` (the SDK in this process) or `join` (a browser context, by
+// far the most expensive). The harness closes them afterwards, and fails the scenario if a page
+// logged an error. All scenarios share the cluster, so each needs user names of its own, and must
+// undo any settings that it changes.
 
 import assert from 'node:assert/strict'
 import { readdirSync } from 'node:fs'
@@ -39,7 +40,10 @@ const scenarios = []
 let people = []
 const cleanups = []
 
-/** Declares a scenario. Those with `killsNodes` run last, and each starts with all nodes alive. */
+/**
+ * Declares a scenario. Scenarios with `killsNodes` run last, and each of them starts with all nodes
+ * alive.
+ */
 export function scenario(name, run, { killsNodes = false } = {}) {
   scenarios.push({ name, run, killsNodes })
 }
@@ -109,7 +113,10 @@ export async function fetchAs(name, path, { headers, ...init } = {}) {
   })
 }
 
-/** Stores many direct messages of a user, in order. An object gives a message's raw JSON fields. */
+/**
+ * Sends many direct messages from one user to another, in order, and waits until they are stored.
+ * Each item is either a text, or an object with a message's raw JSON fields.
+ */
 export async function sendBulk(from, to, items) {
   const { accessToken } = await cluster.backend.createSession(from)
   const socket = new WebSocket(`ws://127.0.0.1:${cluster.ports[0] + 3}/chat?encoding=text`)
@@ -121,7 +128,8 @@ export async function sendBulk(from, to, items) {
     timestamp: '',
     ...(typeof item === 'string' ? { messageText: item } : item),
   }))
-  // A later status repeats `receivedServer`, so count messages and not items.
+  // Every later status of a message has `receivedServer` set again, so count distinct messages
+  // instead of status items.
   const stored = new Set()
   socket.onmessage = ({ data }) => {
     for (const item of JSON.parse(data).payload ?? [])
@@ -137,7 +145,10 @@ export async function sendBulk(from, to, items) {
   socket.close()
 }
 
-/** Runs in a page. Starts its own preloading, and resolves once the scripts and their styles are there. */
+/**
+ * Runs in a page. Triggers the page's own preloading of modules, and resolves once the scripts and
+ * their styles have loaded.
+ */
 async function loadModules() {
   dispatchEvent(new Event('pointermove'))
   const scripts = document.querySelectorAll('link[rel=kept][href$=".js"]')
@@ -151,11 +162,12 @@ async function loadModules() {
 }
 
 /**
- * Takes all browsers offline and waits until each page notices. A message written during the
- * disconnect might still be sent.
+ * Takes all browsers offline, and waits until each page has noticed. Without that wait, a message
+ * that is written while the page is disconnecting might still be sent.
  */
 export async function goOffline() {
-  // A service worker would have stored the page's modules, but most scenarios block it.
+  // Load the page's lazy modules before going offline. Normally the service worker caches them, but
+  // most scenarios block the service worker.
   for (const { page } of people) await page.evaluate(loadModules)
   for (const { context } of people) await context.setOffline(true)
   proxy.cut()
@@ -240,7 +252,10 @@ async function cleanUp() {
   proxy.dropConnections()
 }
 
-/** Reads the names from the source, so that a clash is also found when only one scenario runs. */
+/**
+ * Checks that no two scenarios use the same user name. It reads the names from the source files, so
+ * that a clash is found even when only one scenario runs.
+ */
 function assertDistinctUsers() {
   const owners = new Map()
   for (const { name, run } of scenarios) {

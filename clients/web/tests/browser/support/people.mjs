@@ -5,20 +5,28 @@ import { DESKTOP, readDownload } from './browser.mjs'
 import { TIMEOUT_MS, until } from './until.mjs'
 
 const PROGRESS = ['sent', 'delivered', 'read']
-/** A node's search index may lag, and the app queries only once per input. */
+/**
+ * How long to wait for a search result before searching again. A retry may be needed because a
+ * node's search index can lag, and the app queries only once per input.
+ */
 const SEARCH_TIMEOUT_MS = 5_000
 /** The hash of the empty style sheet that Playwright adds for a screenshot in Firefox, and that the page refuses. */
 const SCREENSHOT_STYLE = 'sha256-YjaKGiklmzC6wjXA513HAMmzus8VE61XCOT+SmwNZWA='
-/** Firefox reports a lost request to another origin as a page error. A refusal by CORS has another reason. */
+/**
+ * Firefox reports a failed network request to another origin as a page error with this reason. An
+ * actual refusal by CORS has a different reason.
+ */
 const NETWORK_FAILURE = 'CORS request did not succeed'
 
 export const passwordOf = (name) => `${name} has a long password`
 
 /**
- * Opens the app in a new browser context, signed out. Without `udp` there is no WebTransport, so the
- * proxy can cut all traffic. With `trusts` the browser accepts the cluster's certificates and can
- * reach every node. `serviceWorker` lets the app install its own. Other options go to Playwright's
- * `newContext`, such as `permissions` and `locale`.
+ * Opens the app in a new browser context, signed out.
+ *
+ * Unless `udp` is set, the page has no WebTransport, so the proxy can cut all of its traffic. If
+ * `trusts` is set, the browser accepts the cluster's certificates and can reach every node.
+ * `serviceWorker` lets the app install its service worker. Other options, such as `permissions` and
+ * `locale`, go to Playwright's `newContext`.
  */
 export async function openApp(
   browser,
@@ -34,7 +42,8 @@ export async function openApp(
     ...options,
   })
   context.setDefaultTimeout(TIMEOUT_MS)
-  // Firefox reports a logged error only as "Error", which does not explain a failed test.
+  // Log each error with its message and stack. Firefox would report a logged error only as "Error",
+  // which does not explain why a test failed.
   await context.addInitScript(() => {
     const log = console.error
     const describe = (it) => (it instanceof Error ? `${it}\n${it.stack}` : it)
@@ -144,7 +153,10 @@ export class Person {
       .first()
   }
 
-  /** Opens the dialog about encryption: by the lock in the header, or without one from the details. */
+  /**
+   * Opens the dialog about encryption. It uses the lock icon in the header if there is one, and
+   * otherwise the conversation's details.
+   */
   async openEncryption() {
     const header = this.page.locator('section > header')
     const lock = header.getByRole('button', { name: /^Encrypt/ })
@@ -153,7 +165,8 @@ export class Person {
       .getByRole('button', { name: 'Encrypt this conversation' })
     await header.getByRole('button', { name: 'Conversation details' }).click()
     await offer.or(lock).first().waitFor()
-    // Another member may turn it on at any moment, and the offer then disappears.
+    // Another member may turn encryption on at any moment, and the button that offers it then
+    // disappears.
     if (await offer.evaluateAll((buttons) => buttons.map((button) => button.click()).length)) return
     await this.page.keyboard.press('Escape')
     await lock.click()
@@ -185,7 +198,8 @@ export class Person {
     const done = sheet.getByRole('heading', { name: 'Encrypted', exact: true })
     const begin = sheet.getByRole('button', { name: 'Encrypt it' })
     await done.or(begin).first().waitFor()
-    // Another member may have been faster.
+    // Ignore a failed click. Another member may have turned encryption on first, which removes the
+    // button.
     if (await begin.isVisible()) await begin.click().catch(() => {})
     await done.waitFor()
     await this.page.keyboard.press('Escape')
@@ -255,7 +269,8 @@ export class Person {
   }
 
   /**
-   * Reloads until the app uses this transport. On a busy machine the other one can win the race.
+   * Reloads until the app uses this transport. The app tries both transports, and on a busy machine
+   * the other one can connect first.
    */
   async ensureTransport(transport) {
     await until(`${this.name} is connected by ${transport}`, async () => {

@@ -20,13 +20,18 @@ const TYPES = {
 }
 /** Allows for a TLS handshake on a busy machine. A dead node refuses immediately. */
 const CONNECT_TIMEOUT_MS = 5_000
-/** The proxy closes an idle connection before the node does, so that no request races with that. */
+/**
+ * The proxy closes an idle connection before the node would, so that no request is sent just as the
+ * node closes the connection.
+ */
 const IDLE_TIMEOUT_MS = 4_000
 
 /**
- * Starts one address for the app and all nodes. `cut()` takes it offline, `restore()` brings it
- * back, and `dropConnections()` closes open sockets. With `acceptsConnections` off, only HTTP
- * requests pass. `served` lists the app's files that were requested.
+ * Starts the proxy, which serves the app and all nodes at one address.
+ *
+ * `cut()` takes the proxy offline, `restore()` brings it back, and `dropConnections()` closes its
+ * open sockets. While `acceptsConnections` is false, only plain HTTP requests pass. `served` lists
+ * the app's files that were requested.
  */
 export async function startProxy(ports) {
   const sockets = new Set()
@@ -34,7 +39,7 @@ export async function startProxy(ports) {
   let first = 0
   const proxy = { connections: 0, acceptsConnections: true, served: [] }
 
-  /** Tries the nodes in turn, from the last one that served. */
+  /** Tries the nodes in turn, starting with the last one that accepted a connection. */
   const connectToNode = async () => {
     for (let turn = 0; turn < ports.length; turn += 1) {
       const at = (first + turn) % ports.length
@@ -107,7 +112,8 @@ export async function startProxy(ports) {
     if (!proxy.acceptsConnections) return client.destroy()
     try {
       const node = await connectToNode()
-      // The client left, and `close` will not fire again.
+      // The client may have disconnected while the proxy was connecting to the node. Its `close`
+      // event will not fire again, so clean up here.
       if (client.destroyed) return node.destroy()
       const headers = request.rawHeaders.flatMap((name, at, all) =>
         at % 2 === 0 ? [`${name}: ${all[at + 1]}`] : [],
@@ -115,7 +121,8 @@ export async function startProxy(ports) {
       node.write(`${request.method} ${request.url} HTTP/1.1\r\n${headers.join('\r\n')}\r\n\r\n`)
       node.write(head)
       node.on('error', () => client.destroy())
-      // After a clean end, the client's own end must still be read for its socket to close.
+      // If the node ended the stream cleanly, keep reading from the client, because its socket
+      // closes only once its end of stream has been read.
       node.on('close', () => (node.readableEnded ? client.unpipe().resume() : client.destroy()))
       client.on('close', () => {
         proxy.connections -= 1

@@ -1,5 +1,7 @@
-// Notifications in browser tests. Chromium reaches no push service here, so a local server takes its
-// place: it receives what the cluster sends, and DevTools hands that to the service worker.
+// Support for testing notifications.
+//
+// In these tests Chromium cannot reach a push service, so a local server takes its place. That
+// server receives what the cluster sends, and DevTools delivers it to the service worker.
 
 import { createDecipheriv, createECDH, hkdfSync, randomBytes } from 'node:crypto'
 import { once } from 'node:events'
@@ -74,7 +76,10 @@ export function fakePushApi(json) {
   }
 }
 
-/** Returns access to a person's service worker that outlasts the app's pages. */
+/**
+ * Returns a handle on a person's service worker. The handle keeps working after the app's pages are
+ * closed.
+ */
 export async function serviceWorkerOf({ context, url }) {
   const { origin } = new URL(url)
   const page = await context.newPage()
@@ -113,7 +118,10 @@ export async function serviceWorkerOf({ context, url }) {
         registrationId,
         data: JSON.stringify(payload),
       }),
-    /** Clicks the first notification. A scripted click may not focus or open a window, so this returns what it tried to open. */
+    /**
+     * Clicks the first notification. The browser does not let a scripted click focus or open a
+     * window, so this returns what the service worker tried to open.
+     */
     click: () =>
       worker.evaluate(async () => {
         const [notification] = await self.registration.getNotifications()

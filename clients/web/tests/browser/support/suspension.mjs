@@ -1,8 +1,12 @@
-// Stops pages in Chromium, and controls whether they are in an IndexedDB transaction at that moment.
+// Freezes or suspends pages in Chromium, and controls whether a page is inside an IndexedDB
+// transaction at that moment.
 
 import { until } from './until.mjs'
 
-/** Makes each of a person's tabs list its unfinished transactions in `openTransactions`. Reloads the first. */
+/**
+ * Makes each of a person's tabs list its unfinished transactions in `openTransactions`. Reloads the
+ * person's first tab.
+ */
 export async function watchTransactions({ context, page }) {
   await context.addInitScript(() => {
     const open = (globalThis.openTransactions = new Set())
@@ -61,7 +65,8 @@ export async function blockStore(page) {
 
 /** Freezes a page as the browser does to save power. Returns a function that resumes it. */
 export async function freeze(page) {
-  // Only a hidden page freezes. Playwright keeps pages visible, and only its private session can undo that.
+  // Only a hidden page can be frozen. Playwright keeps pages visible, and that can only be undone
+  // through Playwright's private DevTools session.
   const session = page._connection.toImpl(page).delegate._mainFrameSession._client
   await page.evaluate(() => {
     globalThis.isFrozen = false
@@ -79,8 +84,10 @@ export async function freeze(page) {
 }
 
 /**
- * Stops a watched page without an event, between two transactions. Inside one, it would block the
- * other tabs until the browser aborts it (decision 0030). Returns a function that resumes the page.
+ * Suspends a watched page without sending it an event. Returns a function that resumes the page.
+ *
+ * It stops the page between two transactions. Inside a transaction, the page would block the other
+ * tabs until the browser aborts the transaction (decision 0030).
  */
 export async function halt(page) {
   const session = await page.context().newCDPSession(page)

@@ -9,7 +9,10 @@ import { cluster, onCleanup, passwordOf } from './harness.mjs'
 
 const BINARY = process.env.SYNOD_BINARY ?? 'synod'
 
-/** Signs in a new device of a user whose password is `passwordOf(name)`. It runs from `open` to `close`. */
+/**
+ * Signs in a new device of a user whose password is `passwordOf(name)`. The terminal client only
+ * runs between calls of `open` and `close`.
+ */
 export async function terminalDevice(name) {
   const env = { ...process.env, XDG_CONFIG_HOME: cluster.data, SYNOD_CTX: 'test' }
   const session = ['--token-file', join(cluster.data, `terminal-${randomUUID()}.json`)]
