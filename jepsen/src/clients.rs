@@ -45,13 +45,14 @@ use websocket::TlsDialer;
 
 pub use shared::ClientsPlan;
 
-/// Kept low because each login costs a node a slow password hash.
+/// How many logins run at the same time. The number is low because a node computes a slow password
+/// hash for each login.
 const CONCURRENT_LOGINS: usize = 4;
 /// Maximum number of login attempts, and of polls while waiting for connections.
 const TRIES_MAX: u32 = 100;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const HISTORY_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
-/// Kept low because the nodes need the cores more.
+/// The number of worker threads is kept low to leave the CPU cores to the nodes.
 const WORKER_THREADS: usize = 2;
 
 /// A command from the harness: one JSON string per line of standard input.
@@ -225,8 +226,10 @@ fn start_devices(shared: &Arc<SharedState>, trust: &TlsDialer) -> DeviceClients 
     devices
 }
 
-/// Waits until every device is connected. The checkers require a device to receive a whole
-/// conversation only if it connected before the conversation was created.
+/// Waits until every device is connected.
+///
+/// This must happen before the conversations are created: the checkers expect a device to receive
+/// all messages of a conversation only if the device connected before the conversation was created.
 async fn wait_until_connected(devices: &DeviceClients) -> Result<(), String> {
     let DeviceClients { native_clients, external_clients } = devices;
     for _ in 0..TRIES_MAX {

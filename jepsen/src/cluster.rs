@@ -46,7 +46,8 @@ use crate::net::{NameServers, Network};
 /// Time allowed for all nodes to become ready after launch or healing.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(90);
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Restarts allowed per node, pooled over all nodes, while waiting for readiness.
+/// Limits how often the harness restarts nodes while it waits for them to become ready. The limit
+/// applies to all nodes together, and is this number times the number of nodes.
 const RESTARTS_PER_NODE_MAX: u32 = 3;
 
 /// A running cluster. Dropping it stops all its processes and removes its resources.
@@ -237,7 +238,8 @@ impl Cluster {
         wrapped
     }
 
-    /// Returns whether the node has a process whose exit has not been collected.
+    /// Returns whether the node has a process. A process that has exited still counts until the
+    /// harness has collected its exit status.
     #[must_use]
     pub fn is_running(&self, node: u8) -> bool {
         self.node(node).process.is_some()
@@ -271,7 +273,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Makes a node run the binary that it first ran from its next start on.
+    /// Makes a node run its original binary again, starting with its next start.
     pub(crate) fn use_previous_release(&mut self, node: u8) {
         let previous = self.plan.synod.clone();
         self.node_mut(node).use_previous_release(previous);
@@ -311,7 +313,8 @@ impl Cluster {
         let mut killed = 0;
         for id in nodes {
             let node = self.node_mut(*id);
-            // A process cannot die while its cgroup is frozen or it is blocked on a frozen disk.
+            // Thaw the cgroup and the disk first. A process cannot die while its cgroup is frozen
+            // or while it is blocked on a frozen disk.
             node.cgroups.freeze(false).unwrap_or_default();
             node.disk.thaw()?;
             if let Some(process) = node.process.take() {

@@ -31,8 +31,9 @@ const FULL_FREE_BYTES: u64 = 4096;
 
 /// Checks that a freshly mounted file system accepts an fsync.
 ///
-/// A process with its own mount namespace keeps an unmounted file system in use. Mounting the
-/// device again then returns the instance that was shut down by the power cut.
+/// The fsync can fail after a simulated power cut. A process with its own mount namespace keeps the
+/// file system in use even after the harness has unmounted it. Mounting the device again then
+/// reuses the old instance of the file system, which the power cut has shut down.
 fn check_writable(mount: &Path) -> Result<(), HarnessError> {
     let dir = File::open(mount).context(mount.display())?;
     dir.sync_all()
@@ -109,7 +110,9 @@ impl Disk {
                 Ok(()) => return Some(Ok(())),
                 Err(error) => error,
             };
-            // Busy for a moment if another thread forked while the check had its file open.
+            // Unmount, so that the next attempt can mount again. If another thread forked while
+            // `check_writable` had its file open, the file system is busy for a moment, and
+            // `unmount` waits for that to pass.
             self.unmount().err().map(Err)
         });
         mounted.unwrap_or(Err(last_error))
@@ -150,8 +153,8 @@ impl Disk {
     /// Freezes the file system, so that all writes block.
     ///
     /// # Errors
-    /// If the disk is not a mounted image, or is filled, because removing the ballast file would
-    /// then block too.
+    /// If the disk is not a mounted image, or if it is filled. A filled disk must not be frozen,
+    /// because removing its ballast file would then block too.
     pub fn freeze(&mut self) -> Result<(), HarnessError> {
         if !self.mounted {
             return Err(HarnessError::new("the disk is not a mounted image"));
@@ -178,8 +181,8 @@ impl Disk {
     /// Fills the disk with a ballast file. Returns the number of bytes allocated.
     ///
     /// # Errors
-    /// If the disk is not a mounted image, since that would fill the host's disk, or is frozen,
-    /// since that would block the harness.
+    /// If the disk is not a mounted image, or if it is frozen. Filling a plain directory would fill
+    /// the host's disk, and writing to a frozen disk would block the harness.
     pub fn fill(&self) -> Result<u64, HarnessError> {
         if !self.mounted || self.frozen {
             return Err(HarnessError::new("the disk is frozen or not a mounted image"));
@@ -187,7 +190,8 @@ impl Disk {
         let path = self.mount.join(BALLAST_FILE);
         let file = File::create(&path).context(path.display())?;
         let mut allocated = 0;
-        // Loop, because the file system releases space reserved for pending writes gradually.
+        // Allocate repeatedly, because the file system only gradually releases the space that it
+        // has reserved for pending writes.
         while let Some(free) = self.free_bytes().filter(|free| *free > FULL_FREE_BYTES) {
             let step = [free, free / 2, FULL_FREE_BYTES].into_iter().find(|step| {
                 let total = allocated + step;

@@ -1,8 +1,8 @@
-//! Computes the Rust client's acknowledgement latencies before, during and after the fault phase
-//! from a history.
+//! Computes the Rust client's acknowledgement latencies from a history: before, during and after
+//! the fault phase.
 //!
-//! Clients that were connected to a victim had to fail over, and are reported separately. The
-//! latencies do not affect the verdict.
+//! A victim is a node that a fault targets. Clients that were connected to a victim had to fail
+//! over, and are reported separately. The latencies do not affect the verdict.
 
 use std::fmt;
 
@@ -16,7 +16,8 @@ pub struct PhaseLatencies {
     pub before: LatencySummary,
     /// Sends during the fault phase through a node that was not a victim.
     pub during: LatencySummary,
-    /// Sends during the fault phase by clients that were connected to a victim or disconnected.
+    /// Sends during the fault phase by clients that were connected to a victim, or that were not
+    /// connected at all.
     pub displaced: LatencySummary,
     /// Sends invoked after the last fault was healed.
     pub after: LatencySummary,
@@ -65,7 +66,8 @@ impl PhaseLatencies {
         let mut unacknowledged: u64 = 0;
         for op in &history.ops {
             match &op.value {
-                // The detail of an install event is the JSON list of the period's victims.
+                // When a fault is installed, the op's `detail` is a JSON list of the nodes that are
+                // victims for that fault period.
                 OpValue::Fault { detail, phase: FaultPhase::Install, .. } => {
                     victims = serde_json::from_str(detail).unwrap_or_default();
                 }

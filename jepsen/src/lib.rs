@@ -6,8 +6,8 @@
 //! (`nemesis`), heals them and performs final reads on every replica. It then passes the history
 //! (`recorder`) to the `checkers` crate, which decides whether the guarantees held.
 //!
-//! `lifecycle` needs no root. It performs operator actions on a cluster under load and measures
-//! their effect on clients.
+//! Fault injection needs root privileges, but the `lifecycle` test does not. That test performs
+//! operator actions on a cluster under load and measures their effect on clients.
 
 pub mod clients;
 pub mod cluster;

@@ -37,13 +37,15 @@ pub const LARGE_REPLACEMENT_TIME_MAX: Duration = Duration::from_secs(120);
 pub const IDLE_CPU_MAX: f64 = 0.03;
 /// Number of shards in the idle test.
 const IDLE_SHARDS: u32 = 64;
-/// The send rate as a fraction of the capacity of five nodes, the most that ever share the machine.
+/// The send rate, as a fraction of the capacity of a five-node cluster. Five is the largest number
+/// of nodes that share the machine at any time during the test.
 const LOAD_FRACTION: f64 = 0.5;
 /// Duration of the capacity measurement.
 const CAPACITY_SECONDS: u64 = 10;
-/// How long to send at full speed before measuring capacity or repeating one kind of change. An
-/// empty cluster is faster than it can sustain, because no tables have been compacted yet, and it
-/// has no data to transfer.
+/// How long to send at full speed before measuring capacity or repeating one kind of change.
+///
+/// An empty cluster would give misleading results. No tables have been compacted yet, so it reaches
+/// a rate that it cannot sustain, and it has no data to transfer.
 const FILL_SECONDS: u64 = 30;
 /// Number of clients. Each is the only sender in its conversation.
 const CLIENTS: usize = 64;
@@ -51,7 +53,8 @@ const CLIENTS: usize = 64;
 const ONLINE_RECIPIENT_ONE_IN: usize = 16;
 /// The message size of `synod bench send`.
 const BENCH_BYTES: usize = 300;
-/// Maximum number of failed sends and of differences to report.
+/// The report lists at most this many failed sends, and at most this many differences between the
+/// acknowledged messages and the nodes' logs.
 const DIFFERENCES_MAX: usize = 10;
 
 /// Options of the lifecycle test.
@@ -85,7 +88,8 @@ pub struct LifecycleArgs {
     /// Run in network namespaces and start each step while another node is isolated. Needs root.
     #[arg(long)]
     pub partitions: bool,
-    /// Limit a planned change by its longest stall, like a kill, and only report its slowdown.
+    /// Pass or fail a planned change by the longest time that sends stalled, with the same limit as
+    /// for a node kill. The rise in p99 latency is then reported but not limited.
     #[arg(long)]
     pub stalls_only: bool,
 }
@@ -111,13 +115,14 @@ pub enum TrafficPattern {
     /// Send 300-byte messages with one recipient in 16 connected, like `synod bench send`, which
     /// measures the capacity.
     Bench,
-    /// Send short messages that are all delivered and confirmed. This doubles the commands, so the
-    /// default rate nearly saturates the cluster.
+    /// Send short messages that are all delivered and confirmed. The confirmations double the
+    /// number of commands, so the default rate nearly saturates the cluster.
     Confirmed,
 }
 
 impl TrafficPattern {
-    /// Returns client `number` and its recipient: the next client, or a user who never connects.
+    /// Returns the user ids of client `number` and of its recipient. The recipient is either the
+    /// next client or a user who never connects.
     fn pair(self, number: usize) -> [UserId; 2] {
         let is_offline = self == Self::Bench && !number.is_multiple_of(ONLINE_RECIPIENT_ONE_IN);
         let recipient = if is_offline { CLIENTS } else { (number + 1) % CLIENTS };
@@ -152,9 +157,9 @@ pub struct StepResult {
     pub p99_ms: f64,
     /// The maximum latency during the step, in milliseconds.
     pub max_ms: u64,
-    /// When the slowest message was due, relative to the start of the step.
+    /// When the slowest message was scheduled to be sent, relative to the start of the step.
     pub slowest_due_after: Duration,
-    /// Selects the limit that applies.
+    /// The kind of step, which determines the limit that the step must meet.
     pub kind: StepKind,
 }
 
@@ -232,8 +237,8 @@ impl LifecycleReport {
         self.steps.iter().filter(move |step| step.kind == kind)
     }
 
-    /// Returns a percentile (nearest rank) of the maximum latencies of steps of `kind`, in
-    /// milliseconds. With fewer than 100 steps, p99 is the maximum.
+    /// Takes the maximum latency of each step of `kind`, and returns a percentile (nearest rank) of
+    /// these values in milliseconds. With fewer than 100 steps, p99 is the maximum.
     #[must_use]
     pub fn stall_percentile(&self, kind: StepKind, percent: usize) -> u64 {
         let mut stalls: Vec<u64> = self.steps_of_kind(kind).map(|step| step.max_ms).collect();

@@ -1,5 +1,5 @@
-//! The command line of the fault injection suite (`cargo run --release -p synod-jepsen -- …`). It only
-//! parses arguments and calls the library.
+//! The command line of the fault injection suite (`cargo run --release -p synod-jepsen -- …`). It
+//! only parses arguments and calls the library.
 //!
 //! Exit codes: 0 valid, 1 violated, 2 unknown, 3 the harness failed or the cluster never became
 //! ready, 77 skipped for lack of root or namespaces.
@@ -134,8 +134,8 @@ enum CliCommand {
     },
 }
 
-/// The exit code for errors that are not verdicts. Clap's own code for usage errors, 2, would mean
-/// "unknown".
+/// The exit code for errors that are not verdicts. Clap's own exit code for usage errors is 2,
+/// which this program uses for the verdict "unknown".
 const EXIT_FAILED: u8 = 3;
 
 fn main() -> ExitCode {

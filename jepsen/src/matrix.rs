@@ -32,12 +32,13 @@ pub struct MatrixConfig {
     pub write_ledger: bool,
 }
 
-/// Selects a few runs of a tier, so that consecutive turns cover all of them.
+/// Selects a subset of a tier's runs. Consecutive values of `turn` select different subsets, which
+/// together cover the whole tier.
 #[derive(Debug, Clone, Copy)]
 pub struct Rotation {
     /// Runs per turn.
     pub count: NonZeroUsize,
-    /// Which group of `count` runs; it wraps around.
+    /// The index of the group of `count` runs to select. It wraps around after the last group.
     pub turn: usize,
 }
 
@@ -59,7 +60,8 @@ pub struct Matrix {
     stop: Arc<AtomicBool>,
 }
 
-/// The exit code when the machine lacks root or namespaces; Automake's code for a skipped test.
+/// The exit code when the harness is not root or the machine lacks namespaces. Automake uses this
+/// code for a skipped test.
 pub const EXIT_SKIPPED: u8 = 77;
 
 /// Exit codes from best to worst: valid, skipped, unknown, harness failure, violation.
@@ -84,8 +86,10 @@ impl Matrix {
         Self { config, stop: Arc::clone(&self.stop) }
     }
 
-    /// Runs one scenario, prints the result and returns the exit code: 0 for the expected verdict,
-    /// otherwise 1 for valid or violated, 2 for unknown, 3 for no verdict, or [`EXIT_SKIPPED`].
+    /// Runs one scenario, prints the result and returns the exit code.
+    ///
+    /// The code is 0 if the verdict is the expected one. Otherwise it is 1 for an unexpected valid
+    /// or violated verdict, 2 for unknown, 3 for no verdict, or [`EXIT_SKIPPED`].
     ///
     /// # Errors
     /// If the ledger cannot be written.
@@ -108,7 +112,8 @@ impl Matrix {
         if self.config.next_release.is_some() || !needs_next_release(scenario) {
             return self.config.next_release.clone();
         }
-        // The planted-bug build, with no bug active, can also simulate the next release.
+        // A build with planted bugs can also simulate the next release, so use that build with no
+        // bug active.
         let built = planted_bugs::build(&self.config.project);
         built.inspect_err(|error| println!("cannot build the next release: {error}")).ok()
     }
@@ -136,9 +141,11 @@ impl Matrix {
         Ok(finished.ledger_entry)
     }
 
-    /// Runs each scenario of a tier as often as it specifies, with consecutive seeds from `seed`,
-    /// and returns the worst exit code. `rotation` selects some of these runs, each with the seed
-    /// that it has in the whole tier.
+    /// Runs each scenario of a tier as many times as the scenario specifies, with consecutive seeds
+    /// starting at `seed`. Returns the worst exit code.
+    ///
+    /// With a `rotation`, only some of these runs are performed. Each keeps the seed that it would
+    /// have if the whole tier were run.
     ///
     /// # Errors
     /// If the tier has no scenarios, or the ledger cannot be written.
@@ -249,8 +256,8 @@ fn report_failure(failure: &RunError) -> u8 {
     }
 }
 
-/// Returns 0 if the outcome is the expected one, even if that is a violation. Otherwise returns 2
-/// for unknown and 1 for the rest.
+/// Returns 0 if the outcome is the expected one, even if the expected outcome is a violation.
+/// Otherwise returns 2 if the outcome is unknown, and 1 if it is valid or violated.
 fn exit_code(outcome: Outcome, expected: &str) -> u8 {
     match outcome {
         _ if outcome.name() == expected => 0,

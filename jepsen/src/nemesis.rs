@@ -58,8 +58,8 @@ impl From<HarnessError> for SkippedFault {
 /// The nodes that a fault may target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FaultScope {
-    /// The nodes that may fail in this period. All faults of a period share them, so that the other
-    /// nodes keep a quorum.
+    /// The nodes that faults may take down in the current period of the schedule. All faults of a
+    /// period have the same victims, so that the other nodes keep a quorum.
     pub victims: Vec<u8>,
 }
 
@@ -78,7 +78,8 @@ pub trait Fault: Send {
     /// Injects the fault.
     ///
     /// # Errors
-    /// If it cannot be injected now or on this machine. No effect is left behind.
+    /// If the fault cannot be injected now or on this machine. In that case, the attempt leaves no
+    /// effect on the cluster.
     fn install(
         &mut self,
         cluster: &mut Cluster,

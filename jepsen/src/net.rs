@@ -155,7 +155,7 @@ impl Network {
                 Some(rate) => namespace.tc(&format!(
                     "qdisc replace dev {device} root tbf rate {rate}kbit burst 16kb latency 300ms"
                 ))?,
-                // Deleting fails if there is no qdisc.
+                // Ignore the error, because deleting fails if the device has no qdisc.
                 None => namespace.tc(&format!("qdisc del dev {device} root")).unwrap_or_default(),
             };
         }
@@ -194,11 +194,10 @@ impl Network {
         self.apply_partitions(&hosts)
     }
 
-    /// Isolates `node` from all other nodes atomically at the bridge, whereas host firewalls change
-    /// one at a time. Clients can still reach it.
+    /// Isolates `node` from all other nodes. Clients can still reach it.
     ///
-    /// # Errors
-    /// If the firewall rules cannot be changed.
+    /// The rules are installed at the bridge, so that they take effect for all hosts at once. That
+    /// is not possible with the hosts' own firewalls, which can only be changed one at a time.
     pub fn isolate_at_bridge(&self, node: u8) -> Result<(), HarnessError> {
         let node = Host::Node(node).address();
         let clients = Host::Client.address();

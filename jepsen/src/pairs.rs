@@ -113,7 +113,7 @@ mod tests {
         record(4, "delay", FaultPhase::Install);
         record(5, "delay", FaultPhase::Skipped);
         record(6, "kill", FaultPhase::Heal);
-        // The effect is observed only just before healing.
+        // The effect of the `ring` fault is observed only just before that fault is healed.
         record(7, "ring", FaultPhase::Installed);
         record(8, "pause", FaultPhase::Install);
         record(9, "ring", FaultPhase::Heal);

@@ -158,7 +158,8 @@ pub fn build(project: &Path) -> Result<PathBuf, String> {
         std::fs::create_dir_all(&dir).map_err(describe_error)?;
         std::fs::copy(&built, &planted).map_err(describe_error)
     });
-    // Restore the regular binary in `target/release`. Cargo reuses its cached artifacts.
+    // The build above overwrote the regular binary in `target/release`. Build again without the
+    // feature to restore it. Cargo reuses its cached artifacts for this.
     cargo(&[])?;
     copied.map(|_| planted)
 }

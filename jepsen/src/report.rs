@@ -65,7 +65,8 @@ fn parse_timestamp(line: &str) -> Option<u64> {
     let fraction = line.get(20..)?;
     let digits: String = fraction.chars().take_while(char::is_ascii_digit).take(9).collect();
     let nanos: u64 = format!("{digits:0<9}").parse().ok()?;
-    // Days of the civil calendar, counted from March so that a leap day ends its year.
+    // Convert the date to a count of days. Years are taken to start in March, so that a leap day is
+    // the last day of its year.
     let (year, month) =
         if month > 2 { (year, month - 3) } else { (year.checked_sub(1)?, month + 9) };
     let days = year * 365 + year / 4 - year / 100 + year / 400 + (month * 153 + 2) / 5 + day;

@@ -36,8 +36,8 @@ const CLIENTS_READY_TIMEOUT: Duration = Duration::from_secs(120);
 const STOP_GRACE: Duration = Duration::from_secs(60);
 /// Time allowed for the final reads beyond their own deadline.
 const FINAL_READS_GRACE: Duration = Duration::from_secs(60);
-/// How long the workload continues after healing. It matches the time allowed for receipts, so that
-/// no fault can excuse a late one.
+/// How long the workload continues after healing. This equals the time allowed for a receipt to
+/// arrive, so a late receipt cannot be blamed on a fault.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
 /// The harness's own logical process ids start here, far above those of the clients.
 const FIRST_HARNESS_PROCESS: u32 = 1 << 30;
@@ -111,7 +111,8 @@ pub fn run(
     result.ledger_entry.at = metadata::unix_seconds();
     result.ledger_entry.seconds = (now_ns() - started) / 1_000_000_000;
     if !config.keep_history && result.outcome == Outcome::Valid {
-        // A valid run needs only its verdict, and can be repeated from its options.
+        // Delete the history of a valid run, because only its verdict needs to be kept. The run can
+        // be repeated from its saved options.
         let _ = std::fs::remove_file(dir.join("history.jsonl"));
     }
     Ok(result)
@@ -257,7 +258,8 @@ impl RunContext<'_> {
             .map(|exit| format!("n{} exited with {}: {}", exit.node, exit.status, exit.log_tail))
             .collect();
         let mut history = verdict::load_history(&plan.history).map_err(RunError::Harness)?;
-        // These ops will be stored in the merged history.
+        // The clients' history file is no longer needed, because its ops will be stored as part of
+        // the merged history.
         let _ = std::fs::remove_file(&plan.history);
         let harness_history = Arc::try_unwrap(recorder).map(HistoryRecorder::into_history);
         history.merge(
@@ -408,7 +410,8 @@ fn final_outcome(
     }
     notes.extend(analysis.unmet_expectations.iter().cloned());
     let mut outcome = analysis.outcome;
-    // Kills, pauses and partitions give a node no reason to exit on its own.
+    // Kills, pauses and partitions give a node no reason to exit on its own. An exit is acceptable
+    // only if the scenario has a fault that may crash nodes, and the node did not panic.
     let may_crash = resolve_faults(scenario)
         .is_ok_and(|faults| faults.iter().any(|fault| fault.may_crash_nodes()));
     for exit in findings.exits.iter().filter(|exit| !may_crash || exit.contains("panicked")) {
@@ -445,7 +448,8 @@ pub fn resolve_faults(scenario: &Scenario) -> Result<Vec<Box<dyn Fault>>, String
     names.iter().map(|name| nemesis::find_fault(name).ok_or_else(|| name.clone())).collect()
 }
 
-/// Converts a phase for the history, in which a fault without an observed effect counts as skipped.
+/// Converts a nemesis phase to the phase recorded in the history. In the history, a fault without
+/// an observed effect counts as skipped.
 fn to_history_phase(phase: nemesis::NemesisPhase) -> checkers::FaultPhase {
     match phase {
         nemesis::NemesisPhase::Install => checkers::FaultPhase::Install,
@@ -480,7 +484,8 @@ fn harness_error(error: impl std::fmt::Display) -> RunError {
     RunError::Harness(error.to_string())
 }
 
-/// Asks the kernel directly, so that a missing tool or a broken cluster cannot look like a skip.
+/// Checks for root and network namespace support. It asks the kernel directly, so that a missing
+/// tool or a broken cluster is not mistaken for a reason to skip the run.
 fn require_root_and_namespaces() -> Result<(), RunError> {
     if !nemesis::is_root() {
         return Err(RunError::Unsupported("the fault suite needs root".to_owned()));

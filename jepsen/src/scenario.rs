@@ -71,10 +71,13 @@ pub struct ClusterSection {
     pub disk_mib: u32,
     /// Whether to bootstrap with `synod init` and join tokens instead of a static member list.
     pub use_init: bool,
-    /// The zone of each node, or none. Needs `use_init`.
+    /// The zone of each node, or an empty list if the nodes have no zones. Zones need `use_init`.
     pub zones: Vec<String>,
-    /// Whether nodes advertise a DNS name for their peer port. Needs `use_init` and plain directories,
-    /// because a node with its own `resolv.conf` holds a copy of all mounts.
+    /// Whether nodes advertise a DNS name for their peer port. Needs `use_init`, and plain
+    /// directories instead of disk images.
+    ///
+    /// Each node then runs in a mount namespace of its own to get its own `resolv.conf`. That
+    /// namespace holds a copy of all mounts, which would include those of the disk images.
     pub peer_names: bool,
     /// Complete TOML tables to append to every node's config.
     pub extra_config: String,
@@ -166,14 +169,15 @@ pub struct Workload {
     pub text_bytes: u32,
     /// The share of an external client's messages that it sends again, per 1,000.
     pub repeats: u32,
-    /// The share of an external client's messages that it follows with a conflicting one, per
-    /// 1,000.
+    /// How many of every 1,000 messages of an external client are followed by a conflicting
+    /// message, which has the same order number but different content.
     pub conflicts: u32,
     /// Message history reads per second, spread over the three consistency levels and all nodes.
     pub reads: u32,
     /// The share of confirmations that mark messages as read rather than only delivered, per 1,000.
     pub read_marks: u32,
-    /// Removals and additions of group members, which race with their sends, per 1,000 seconds.
+    /// How many times per 1,000 seconds a group member is removed or added. These changes race with
+    /// the members' sends.
     pub membership_changes: u32,
     /// The number of devices that are offline throughout the fault phase.
     pub offline: u32,
@@ -278,8 +282,8 @@ impl Workload {
             }
             "media" => Self { uploads: 8000, rate: 300, ..base },
             "inbox" => Self { inbox: 8000, rate: 600, membership_changes: 1000, ..base },
-            // Every member decrypts every message. This is the load that two cores sustain next to
-            // three nodes.
+            // Every member decrypts every message, which is expensive. This load is what two cores
+            // can sustain while they also run three nodes.
             "epochs" => Self {
                 encrypted: true,
                 native_clients: 10,

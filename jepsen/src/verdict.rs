@@ -14,15 +14,17 @@ use serde_json::{Value, json};
 use crate::latency::PhaseLatencies;
 use crate::scenario::Workload;
 
-/// A shard with a quorum must acknowledge sends again within this time. It is generous because the
-/// nodes share a small machine. A debug build of the harness runs the debug build of the node, which
-/// needs 20 s just to replay 10,000 messages from its log after a kill.
+/// A shard with a quorum must acknowledge sends again within this time. The limit is generous
+/// because the nodes share a small machine.
+///
+/// It is higher in debug builds, because a debug build of the harness runs the debug build of the
+/// node. After a kill, that build needs 20 s just to replay 10,000 messages from its log.
 const RECOVERY_NS: u64 = if cfg!(debug_assertions) { 60 } else { 20 } * 1_000_000_000;
 /// Maximum number of violations per checker in the JSON output.
 const SHOWN_VIOLATIONS_MAX: usize = 20;
 
-/// Returns the minimum that a run must achieve to count: `ok_min` successful ops, and one effective
-/// fault if `faults` is not 0.
+/// Returns what a run must achieve for its verdict to count: at least `ok_min` successful ops and,
+/// if `faults` is not 0, at least one fault that took effect.
 #[must_use]
 pub fn expectations(faults: usize, ok_min: u64) -> Expectations {
     Expectations {
@@ -33,7 +35,7 @@ pub fn expectations(faults: usize, ok_min: u64) -> Expectations {
     }
 }
 
-/// Returns the checkers that must have had something to check, given the workload.
+/// Returns the checkers that must check at least one condition in a run of this workload.
 #[must_use]
 pub fn required_checkers(workload: &Workload) -> Vec<&'static str> {
     let always = [
@@ -67,7 +69,8 @@ pub fn analyze_standalone(history: &History) -> Analysis {
     };
     let faults = history.ops.iter().filter(is_attempt).count();
     let mut analysis = checkers::analyze(history, &expectations(faults, 1));
-    // Only encrypted conversations have key commits.
+    // Only encrypted conversations have key commits, so a key commit shows that the run used
+    // encryption. Such a run must also have changed keys at least once.
     if history.ops.iter().any(|op| matches!(op.value, OpValue::KeyCommit { .. })) {
         require_key_change(history, &mut analysis);
     }

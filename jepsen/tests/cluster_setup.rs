@@ -40,8 +40,10 @@ fn synod_binary() -> Option<PathBuf> {
     found
 }
 
-/// Waits until no loop device is backed by a file in `dir`. Returns `false` on timeout. A process
-/// started meanwhile may briefly hold a copy of the mounts.
+/// Waits until no loop device is backed by a file in `dir`. Returns `false` on timeout.
+///
+/// A loop device may not be released at once, because a process that started while the disk was
+/// mounted may briefly hold a copy of the mounts.
 #[expect(clippy::disallowed_methods, reason = "polls with a deadline, outside an async runtime")]
 fn wait_for_loop_release(dir: &Path) -> bool {
     let is_attached = || loop_backing_files().contains(&*dir.to_string_lossy());
@@ -149,7 +151,8 @@ fn remount_waits_until_shut_down_file_system_is_released() {
         .expect("written")
         .sync_all()
         .expect("fsync should succeed");
-    // This process copies the mounts, signals that it has done so, and exits after a second.
+    // Start a child process that gets its own copy of the mounts, prints a line to signal that it
+    // has it, and exits after a second.
     let holder = Command::new("unshare")
         .args(["--mount", "--propagation", "private", "sh", "-c", "echo held; sleep 1"])
         .stdout(std::process::Stdio::piped())

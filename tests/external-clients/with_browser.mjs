@@ -77,7 +77,10 @@ const browser = await chromium.launch({
   ],
 })
 
-/** Another origin. It must be local, because browsers block public pages from reaching loopback. */
+/**
+ * A server for pages of another origin. It must be local, because browsers block public pages from
+ * reaching loopback.
+ */
 const application = http.createServer((_, response) =>
   response.writeHead(200, { 'content-type': 'text/html' }).end('<p>an application'),
 )

@@ -16,7 +16,8 @@ use crate::{paths, web};
 
 /// The compiler that the tests use, if the machine has none. It comes with the coroutines library.
 const KOTLIN: &str = "kotlin=2.3.20";
-/// Where Debian's package `libjna-java` puts it. The variable `JNA_JAR` names another.
+/// Where Debian's package `libjna-java` installs the JNA jar. The environment variable `JNA_JAR`
+/// overrides this path.
 const JNA_JAR: &str = "/usr/share/java/jna.jar";
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
@@ -79,7 +80,8 @@ fn ffi_cargo(command: &str) -> Result<Command> {
 
 fn copy(from: &Path, to: &Path) -> Result {
     fs::create_dir_all(to.parent().unwrap_or(to))?;
-    // A process may have the old library mapped.
+    // Remove the old file instead of overwriting it, because a process may have the old library
+    // mapped.
     let _ = fs::remove_file(to);
     fs::copy(from, to).map(drop).map_err(|error| format!("{}: {error}", from.display()).into())
 }
@@ -119,7 +121,7 @@ pub(crate) fn generate(release: bool) -> Result {
         generator.arg("--out-dir").arg(&generated).arg(&library).current_dir(client("ffi"));
         subprocess::output(&mut generator)?;
     }
-    // Only now, because the generator reads the symbols.
+    // Strip the library only after the generator has run, because the generator reads its symbols.
     copy(&library, &generated.join(&name))?;
     check(program("strip").arg("-x").arg(generated.join(&name)))?;
     // JNA looks for a library in the jar under a name like `linux-x86-64`.
@@ -141,7 +143,8 @@ pub(crate) fn generate(release: bool) -> Result {
 pub(crate) fn build_wheel(directory: &Path) -> Result<PathBuf> {
     let script = "import sysconfig; print(sysconfig.get_platform())";
     let platform = subprocess::output(program("python3").args(["-c", script]))?;
-    // Setuptools would pack whatever an earlier build has left there.
+    // Remove the build directory. Otherwise setuptools would pack whatever an earlier build has
+    // left in it.
     let _ = fs::remove_dir_all(client("python/build"));
     let mut pip = program("python3");
     pip.args(["-m", "pip", "wheel", "--quiet", "--no-deps", "--disable-pip-version-check"]);
@@ -151,7 +154,7 @@ pub(crate) fn build_wheel(directory: &Path) -> Result<PathBuf> {
     Ok(directory.join(format!("synod_client-{version}-py3-none-{tag}.whl")))
 }
 
-/// Returns the directory of the Kotlin compiler, which it installs if `KOTLIN_HOME` names none.
+/// Returns the directory of the Kotlin compiler. Installs the compiler if `KOTLIN_HOME` is not set.
 fn kotlin_home() -> Result<PathBuf> {
     if let Some(home) = std::env::var_os("KOTLIN_HOME") {
         return Ok(home.into());
@@ -175,7 +178,7 @@ fn kotlin_home() -> Result<PathBuf> {
 
 fn kotlinc(class_path: &str, jar: &Path) -> Result<Command> {
     let mut compiler = program(kotlin_home()?.join("bin/kotlinc"));
-    // The generated file has 20,000 lines.
+    // Give the compiler more memory, because the generated file has 20,000 lines.
     compiler.env("JAVA_OPTS", "-Xmx2g").args(["-nowarn", "-cp", class_path, "-d"]).arg(jar);
     Ok(compiler)
 }
@@ -243,7 +246,8 @@ fn test(languages: &[Language], built: Option<PathBuf>) -> Result {
         let name = language.to_possible_value().map(|value| value.get_name().to_owned());
         programs.insert(name.unwrap_or_default(), build_scenario(*language)?.into());
     }
-    // The test's support code is that of the web client, which imports the SDK.
+    // The test uses the web client's support code, which imports the TypeScript SDK, so both must
+    // be installed.
     let is_installed = client("typescript/dist").exists() && client("web/node_modules").exists();
     let install = || {
         web::install("clients/typescript")

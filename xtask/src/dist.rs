@@ -20,7 +20,8 @@ const COPIED: [(&str, &str); 2] = [
     ("deploy/systemd/synod.service", "lib/systemd/system/synod.service"),
     ("deploy/systemd/synod.sysusers", "lib/sysusers.d/synod.conf"),
 ];
-/// Installed under `share/doc/synod` with the same paths, so that links among them work.
+/// The documents that are installed under `share/doc/synod`. They keep their relative paths, so
+/// that the links between them work.
 const DOCUMENTS: [&str; 8] = [
     "README.md",
     "ARCHITECTURE.md",
@@ -46,7 +47,8 @@ pub(crate) fn run() -> bool {
 
 fn build_all() -> Result {
     let target = std::path::absolute(paths::target_dir())?;
-    // cargo-deb follows `CARGO_TARGET_DIR` only for paths under `target/release`.
+    // Lay the files out under `target/release`, because cargo-deb honours `CARGO_TARGET_DIR` only
+    // for paths in that directory.
     let prefix = target.join("release/package");
     let dist = target.join("dist");
     for dir in [&prefix, &dist] {
@@ -81,7 +83,7 @@ fn lay_out(binary: &Path, prefix: &Path) -> Result {
     for (from, to) in COPIED {
         fs::copy(root.join(from), create_parent(to)?)?;
     }
-    // Only tracked files: `deploy/compose` may hold somebody's keys.
+    // Copy only the files that git tracks, because `deploy/compose` may contain somebody's keys.
     let list = ["ls-files", "--"].into_iter().chain(DOCUMENTS);
     for file in subprocess::output(program("git").args(list).current_dir(root))?.lines() {
         fs::copy(root.join(file), create_parent(&format!("share/doc/synod/{file}"))?)?;
@@ -98,7 +100,8 @@ fn lay_out(binary: &Path, prefix: &Path) -> Result {
 /// Adds the licenses of the crates that are linked into the binary.
 fn add_licenses(tools: &Path, prefix: &Path) -> Result {
     let mut bundle = program(tools.join("cargo-bundle-licenses"));
-    // It warns of every text that differs a little from the standard one.
+    // Hide warnings, because the tool warns about every license text that differs slightly from the
+    // standard one.
     bundle.env("RUST_LOG", "error");
     bundle
         .args(["--format", "yaml", "--output"])
@@ -129,7 +132,7 @@ fn pack_sdk(dist: &Path) -> Result {
     }
 }
 
-/// Needs the SDK's build, which [`pack_sdk`] leaves behind.
+/// Packs the custom elements. This needs the built SDK, so [`pack_sdk`] must run first.
 fn pack_elements(dist: &Path) -> Result {
     let pack = ["run", "pack:elements", "--", "--pack-destination", &dist.to_string_lossy()];
     if web::install("clients/web") && web::npm("clients/web", &pack) {

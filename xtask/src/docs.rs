@@ -64,7 +64,8 @@ fn build_book(tools: &Path, book: &Path, site: &Path) -> Result<Vec<PathBuf>> {
         copy(&root.join(page), &book.join("src").join(page))?;
     }
     fs::write(book.join("src/SUMMARY.md"), contents.summary)?;
-    // This supplies the script that draws the diagrams. It wants a configuration file to edit.
+    // `mdbook-mermaid install` supplies the script that draws the diagrams. It needs a
+    // configuration file to edit, so give it an empty one.
     fs::write(book.join("book.toml"), "")?;
     subprocess::output(program(tools.join("mdbook-mermaid")).arg("install").arg(book))?;
     for name in ["book.toml", "site.css"] {
@@ -75,12 +76,13 @@ fn build_book(tools: &Path, book: &Path, site: &Path) -> Result<Vec<PathBuf>> {
     let mut mdbook = program(tools.join("mdbook"));
     mdbook.env("PATH", std::env::join_paths(path)?);
     check(mdbook.arg("build").arg(book).arg("--dest-dir").arg(site))?;
-    // The first page is there twice, also as the index.
+    // mdBook writes the first page twice: under its own name, and as the index page.
     let pages = contents.pages.iter().map(|page| page.with_extension("html"));
     Ok(pages.chain(["index.html".into()]).collect())
 }
 
-/// Copies the viewer that every node serves at `/docs`. Here there is no node to try a request on.
+/// Copies the API viewer that every node serves at `/docs`. Trying out requests is turned off,
+/// because the website has no node to send them to.
 fn build_rest_reference(target: &Path) -> Result {
     let root = paths::workspace_root();
     copy_directory(&root.join("clients/web/dist/rapidoc"), &target.join("rapidoc"))?;
@@ -110,7 +112,8 @@ fn build_typescript_references(target: &Path) -> Result {
     Ok(())
 }
 
-/// `build` is a target directory of its own, because rustdoc's index lists every crate in one.
+/// Builds the Rust client's reference. `build` must be a separate target directory, because
+/// rustdoc's index lists every crate that was documented in the same target directory.
 fn build_rust_reference(build: &Path, target: &Path) -> Result {
     let mut cargo = subprocess::cargo();
     cargo.args(["doc", "--quiet", "--locked", "--no-deps", "--package", "synod-client"]);
@@ -145,8 +148,8 @@ fn files_under(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Returns the path that a relative link in the file `page` leads to. There is none if the link leaves
-/// the directory that `page` is relative to.
+/// Returns the path that a relative link in the file `page` leads to. Returns `None` if the link
+/// points outside the directory that `page` is relative to.
 fn follow(page: &Path, link: &str) -> Option<PathBuf> {
     let mut path = page.parent()?.to_owned();
     for part in link.split('/').filter(|part| !["", "."].contains(part)) {

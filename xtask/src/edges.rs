@@ -73,8 +73,8 @@ const RESTRICTED_LIBRARIES: [(&str, &[&str]); 14] = [
     ("tokio-tungstenite", &["transport", "tests", "jepsen", "perf"]),
     ("reqwest", &["transport", "tests"]),
     ("hyper", &["transport"]),
-    // These use its router or HTTP types; a node's server stays in `transport`. The binary serves the
-    // tokens of `synod dev`.
+    // These crates use axum's router or HTTP types, but a node's HTTP server stays in `transport`.
+    // The `synod` binary needs axum to serve the tokens of `synod dev`.
     ("axum", &["transport", "runtime", "control", "workers", "api", "operator", "node", "synod"]),
 ];
 
@@ -102,14 +102,15 @@ fn check_manifest(crate_dir: &str, text: &str) -> Vec<Finding> {
     let Ok(manifest) = text.parse::<Table>() else {
         return vec![Finding::new(&path, 0, "is not valid TOML")];
     };
-    // A package with a workspace of its own is not part of this build, and neither is a member of
-    // that of the bindings.
+    // Skip packages that are not part of this build: those with a workspace of their own, and the
+    // members of the bindings' workspace in `clients/ffi`.
     if manifest.contains_key("workspace") || crate_dir.starts_with("clients/ffi/") {
         return Vec::new();
     }
     let package =
         manifest.get("package").and_then(|it| it.get("name")?.as_str()).unwrap_or_default();
-    // Most packages are imported without their prefix.
+    // `LAYERS` lists crates by the name under which they are imported. For most packages, that is
+    // the package name without the prefix `synod-`.
     let package = package.strip_prefix("synod-").filter(|it| *it != "client").unwrap_or(package);
     let Some(layer) = layer_of(package) else {
         let message = "this crate has no layer: add it to xtask/src/edges.rs and ARCHITECTURE.md";

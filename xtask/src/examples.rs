@@ -1,6 +1,9 @@
-//! `cargo xtask examples`: packs the SDK and the elements, installs them into copies of the examples, and
-//! runs them against a cluster from `synod init`. The test is `clients/typescript/tests/examples.test.mjs`.
-//! Beside it, `interop.test.mjs` runs an OpenID Connect provider and a client generator.
+//! `cargo xtask examples`: tests the examples against a real cluster.
+//!
+//! It packs the SDK and the elements, installs them into copies of the examples, and runs those
+//! against a cluster from `synod init`. The test is `clients/typescript/tests/examples.test.mjs`.
+//! In the same directory, `interop.test.mjs` runs an OpenID Connect provider and a client
+//! generator.
 
 use std::path::PathBuf;
 

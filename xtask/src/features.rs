@@ -1,5 +1,5 @@
-//! Checks the Cargo features of two builds: `cargo run` has those of the tests, so that no crate is
-//! compiled twice, and the shipped binary has no test hooks.
+//! Checks the Cargo features of two builds. `cargo run` must use the same features as the tests, so
+//! that no crate is compiled twice. The shipped binary must have no test hooks.
 
 use std::collections::BTreeSet;
 

@@ -124,8 +124,8 @@ fn build() -> bool {
     let Ok(wrapper) = std::env::current_exe() else { return false };
     let status = subprocess::cargo()
         .args(["build", "--quiet"])
-        // `--workspace` resolves the same dependency features as the tests, so their build is
-        // reused.
+        // With `--workspace`, cargo resolves the same dependency features as for the tests, so it
+        // can reuse the dependencies that were built for them.
         .args(["--workspace", "--features", "synod-fuzz/engine", "--bin", "fuzz"])
         .env("RUSTC_WORKSPACE_WRAPPER", wrapper)
         .env(WRAPPER_ENV, "1")
@@ -210,7 +210,7 @@ impl FuzzRun {
             );
         }
         if passed && options.keep {
-            // Merge only the inputs that add coverage to the corpus.
+            // Merge the new inputs into the corpus, keeping only those that add coverage.
             let merged = Command::new(&self.fuzzer)
                 .env("FUZZ_TARGET", &self.name)
                 .arg("-merge=1")

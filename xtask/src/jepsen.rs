@@ -1,5 +1,5 @@
-//! `cargo xtask jepsen …`: builds the black-box test harness in release mode, and the product unless
-//! `--synod` names one. Then runs the harness.
+//! `cargo xtask jepsen …`: builds the black-box test harness in release mode, and then runs it. It
+//! also builds `synod`, unless `--synod` names an existing binary.
 //!
 //! The exit code is that of the harness: 0 valid, 1 violated, 2 unknown, 3 harness failure, 77
 //! skipped.
@@ -18,7 +18,8 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
     let mut build = subprocess::cargo();
     build.args(BUILD);
     if !arguments.iter().any(|argument| argument.starts_with("--synod")) {
-        // In the same invocation, shared dependencies get the same features and are built once.
+        // Build the product in the same cargo invocation as the harness, so that shared
+        // dependencies get the same features and are built once.
         build.args(["--package", "synod"]);
     }
     if !subprocess::succeeds(&mut build) {

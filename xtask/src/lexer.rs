@@ -67,7 +67,8 @@ fn string_len(rest: &str) -> usize {
     bytes.len()
 }
 
-/// Returns 0 for a lifetime.
+/// Returns the length in bytes of the character literal at the start of `rest`, or 0 if the quote
+/// starts a lifetime instead.
 fn char_literal_len(rest: &str) -> usize {
     let inside = &rest[1..];
     match inside.chars().next() {

@@ -1,8 +1,9 @@
 //! Development tasks and workspace checks that the compiler does not cover.
 //!
-//! `cargo xtask verify` is what CI runs and modifies no source file; `cargo xtask fix` may. Each
-//! check is a function from the workspace's files to findings, with a test that plants a violation.
-//! The checks cover structure and documentation; behaviour is left to the tests.
+//! CI runs `cargo xtask verify`, which modifies no source file. `cargo xtask fix` may modify them.
+//! Each check is a function that takes the workspace's files and returns the problems that it
+//! finds. Each has a test that introduces a violation on purpose, to show that the check reports
+//! it. The checks cover structure and documentation; behaviour is left to the tests.
 
 mod bindings;
 mod deploy;
@@ -67,10 +68,11 @@ enum Task {
     /// Build or test the packages for Kotlin, Swift and Python.
     #[command(subcommand)]
     Bindings(bindings::Action),
-    /// Build the tarball, the Debian package, the npm tarballs, the Python wheel and their checksums.
+    /// Build the tarball, the Debian package, the npm tarballs, the Python wheel and their
+    /// checksums.
     ///
-    /// They are written to `target/dist`, with the binary of `pgo`. Needs Node.js, pip and `dpkg-dev`;
-    /// other tools are installed under `target`.
+    /// They are written to `target/dist`, and use the binary that `cargo xtask pgo` builds. Needs
+    /// Node.js, pip and `dpkg-dev`; other tools are installed under `target`.
     Dist,
     /// Build the documentation website into `target/docs/site`. A broken link fails the build.
     ///
@@ -144,10 +146,12 @@ enum Task {
         #[arg(long, value_name = "BINARY")]
         previous_release: Option<PathBuf>,
     },
-    /// Upgrade a cluster node by node under load and the checkers, with one rollback. Needs root.
+    /// Upgrade a cluster node by node under load, with one rollback, and verify the result with the
+    /// checkers. Needs root.
     Upgrade {
-        /// Upgrade from this binary to that of `pgo`. By default, go from the working tree to a
-        /// copy that adds fields to peer messages and raises the feature level.
+        /// Upgrade from this binary to the one that `cargo xtask pgo` builds. By default, upgrade
+        /// from the working tree to a copy of it that adds fields to peer messages and raises the
+        /// feature level.
         #[arg(long, value_name = "BINARY", env = upgrade::PREVIOUS_RELEASE_VARIABLE)]
         previous_release: Option<PathBuf>,
     },

@@ -9,7 +9,8 @@ pub(crate) fn run(arguments: &[String]) -> bool {
         && subprocess::succeeds(perf.args(arguments))
 }
 
-/// Returns whether all systems were measured. The package is outside the workspace.
+/// Builds and runs `tests/compare`, which is a package outside the workspace. Returns whether all
+/// systems were measured.
 pub(crate) fn compare(arguments: &[String]) -> bool {
     let target = paths::target_dir().join("compare");
     let mut build = subprocess::cargo();

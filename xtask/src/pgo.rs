@@ -1,9 +1,12 @@
 //! `cargo xtask pgo`: builds the binary that is shipped, with profile-guided optimisation
 //! (`docs/decisions/0101-profile-guided-optimisation.md`).
 //!
-//! An instrumented build runs the workload `train` of `tests/perf`, and a second build uses what that
-//! recorded. A profile finds a function by its symbol, which depends on the Cargo profile and not on the
-//! compiler flags. So both builds use the same Cargo profile, and differ only in flags.
+//! An instrumented build runs the workload `train` of `tests/perf` and records execution counts,
+//! which a second build then uses.
+//!
+//! The recording identifies functions by their symbol names, so these must be the same in both
+//! builds. Symbol names depend on the Cargo profile, but not on the compiler flags. Both builds
+//! therefore use the same Cargo profile, and differ only in flags.
 
 use std::error::Error;
 use std::fs;
@@ -12,12 +15,16 @@ use std::path::{Path, PathBuf};
 use crate::subprocess::{self, check, output, program};
 use crate::{paths, perf};
 
-/// Names `llvm-profdata`, for a toolchain without rustup's `llvm-tools`.
+/// The environment variable with the path of `llvm-profdata`, for a toolchain without rustup's
+/// `llvm-tools`.
 const PROFDATA_VARIABLE: &str = "LLVM_PROFDATA";
 /// Cargo's arguments that select the shipped binary, without the hooks of the tests.
 pub(crate) const SELECTION: [&str; 3] = ["--no-default-features", "--package", "synod"];
-/// The instrumented binary only counts, so it can do without the slow LTO step. The second flag makes
-/// the libraries hold machine code, where Cargo would ask for bitcode alone.
+/// Flags that skip the slow LTO step. The instrumented binary only collects counts, so it does not
+/// need LTO.
+///
+/// The second flag makes the libraries contain machine code. Cargo would otherwise ask for bitcode
+/// only.
 const WITHOUT_LTO: [&str; 2] = ["-Clto=off", "-Clinker-plugin-lto=no"];
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
@@ -31,7 +38,7 @@ pub(crate) fn run() -> bool {
 pub(crate) fn build() -> Result<PathBuf> {
     let shipped = std::path::absolute(paths::shipped_binary())?;
     let dir = shipped.parent().ok_or("the binary has no directory")?;
-    // If this build fails, no check may pass on the binary of an earlier one.
+    // Remove the previous binary first, so that no check can pass with it if this build fails.
     if shipped.exists() {
         fs::remove_file(&shipped)?;
     }
@@ -63,7 +70,8 @@ pub(crate) fn build() -> Result<PathBuf> {
 
 /// Builds `synod` in `target_dir` with further compiler flags, and returns its path.
 fn compile(target_dir: &Path, host: &str, flags: &[&str]) -> Result<PathBuf> {
-    // These variables would replace the flags that are given below.
+    // Refuse to build if one of these variables is set, because it would replace the flags that are
+    // passed below.
     let of_target = format!("CARGO_TARGET_{}_RUSTFLAGS", host.to_uppercase().replace('-', "_"));
     for variable in ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS", &of_target] {
         if std::env::var_os(variable).is_some() {
@@ -72,7 +80,8 @@ fn compile(target_dir: &Path, host: &str, flags: &[&str]) -> Result<PathBuf> {
     }
     let mut cargo = subprocess::cargo();
     cargo.args(["build", "--locked", "--profile", "pgo"]).args(SELECTION);
-    // With an explicit target, build scripts and macros do not get the flags.
+    // Pass an explicit target, so that cargo does not apply the flags to build scripts and proc
+    // macros.
     cargo.args(["--target", host, "--target-dir"]).arg(target_dir);
     cargo.arg("--config").arg(format!("build.rustflags={}", serde_json::to_string(flags)?));
     check(cargo.current_dir(paths::workspace_root()))?;

@@ -1,8 +1,10 @@
-//! `cargo xtask release-check`: the checks that are too long for every change.
+//! `cargo xtask release-check`: runs the checks that take too long to run on every change.
 //!
-//! Every step has a fixed number of seeds or scenarios. Those that test the shipped binary need `dist`,
-//! and `chart` installs the image of `image-and-compose`; no other step depends on another. A step
-//! passes only with exit code 0: a release is not checked by a step that was skipped. Logs and a
+//! Every step has a fixed number of seeds or scenarios. The steps that test the shipped binary need
+//! the step `dist`, and the step `chart` installs the image from the step `image-and-compose`. No
+//! other step depends on another.
+//!
+//! A step passes only with exit code 0, so a skipped step does not count as passed. Logs and a
 //! Markdown report go to `target/release-check`.
 
 use std::fmt::Write as _;
@@ -14,9 +16,11 @@ use std::time::Instant;
 
 use crate::{paths, subprocess, upgrade};
 
-/// The name of each step, and its arguments to `cargo`. These may follow one `VARIABLE=value`.
+/// The name of each step, and its arguments to `cargo`. The arguments may be preceded by one
+/// `VARIABLE=value`.
 ///
-/// A step that starts with `synod` runs the shipped binary instead. One that starts with `./` is a script.
+/// A step that starts with `synod` runs the shipped binary instead of `cargo`. A step that starts
+/// with `./` runs a script.
 const STEPS: [(&str, &str); 26] = [
     ("dist", "xtask dist"),
     // The demo exits with 0 only if messages were acknowledged and every fault took effect.
@@ -25,16 +29,18 @@ const STEPS: [(&str, &str); 26] = [
     ("bit-flips", "xtask jepsen run bit-flip-minority --seed 1 --synod target/pgo/synod"),
     ("table-damage", "xtask jepsen run table-damage --seed 1 --synod target/pgo/synod"),
     ("snapshots", "xtask jepsen run snapshots --seed 1 --synod target/pgo/synod"),
-    // This seed schedules each of the scenario's faults.
+    // Seed 2 is used because it makes every kind of fault in the scenario occur.
     ("membership", "xtask jepsen run membership --seed 2 --synod target/pgo/synod"),
     ("scale", "xtask jepsen run scale --seed 1 --synod target/pgo/synod"),
     ("zones", "xtask jepsen run zone-lost --seed 1 --synod target/pgo/synod"),
     ("dns", "xtask jepsen run dns --seed 1 --synod target/pgo/synod"),
     ("six-node-demo", "synod demo --json --for 30s --seed 1 --port-base 7600 --nodes 6"),
     ("upgrade", "xtask upgrade"),
-    // For both options, see `docs/decisions/0085-latency-in-the-release-check.md`.
+    // For the reasons behind `--stalls-only` and `--rate`, see
+    // `docs/decisions/0085-latency-in-the-release-check.md`.
     ("lifecycle", "xtask jepsen lifecycle --stalls-only --rate 500 --synod target/pgo/synod"),
-    // The tests of features again: with new seeds, and then on processes of the shipped binary.
+    // Run the feature tests again: first with new seeds, and then with real processes of the
+    // shipped binary.
     ("feature-seeds", "SYNOD_TEST_SEED=random test --workspace --test integration"),
     ("processes", "SYNOD_TEST_BINARY=target/pgo/synod test --workspace --test integration"),
     // Without `--from`, each run starts at a new seed.
@@ -145,7 +151,8 @@ fn run_steps(
         let _ = writeln!(report, "| {name} | `{command}` | {result} | {seconds} |");
     }
     let _ = writeln!(report, "\n{} of {} steps ran; {failures} failed.", steps.len(), STEPS.len());
-    // It can be older than the sources, unless `dist` was among the steps.
+    // Report the version of the shipped binary, because the binary can be older than the sources
+    // unless `dist` was among the steps.
     if let Ok(version) = subprocess::output(subprocess::program(paths::shipped_binary()).arg("-V"))
     {
         let _ = writeln!(report, "The shipped binary is {}.", version.trim());

@@ -19,7 +19,8 @@ pub(crate) fn run() -> bool {
         eprintln!("s3: cannot install the server; it needs Python 3.10 or later with venv and pip");
         return false;
     }
-    // `--workspace` resolves the same dependency features as the tests, so they are built once.
+    // With `--workspace`, cargo resolves the same dependency features as for the other tests, so
+    // the dependencies are built only once.
     let test = ["test", "--workspace", "--test", "object_store"];
     succeeds(subprocess::cargo().args(["build", "--workspace", "--bin", "synod"]))
         && succeeds(subprocess::cargo().args(test).env("SYNOD_S3_SERVER", server))

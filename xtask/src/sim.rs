@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use crate::{paths, subprocess};
 
-/// Seeds within which a planted bug must be caught.
+/// A planted bug must be caught within this many seeds.
 const SEEDS_MAX: u64 = 200;
 
 /// The value of `--planted` that enables no bug.
@@ -18,8 +18,10 @@ const NO_PLANTED_BUG: &str = "none";
 /// Turns on openraft's validation of its own state, which the tests leave off.
 const DEBUG_CONFIG: [&str; 1] = ["profile.dev.package.validit.debug-assertions=true"];
 
-/// Naming the packages of the release build resolves the same features, so that the
-/// dependencies that do not use tokio are reused.
+/// Cargo's arguments for the optimised simulator.
+///
+/// They also name the packages of the ordinary release build, so that cargo resolves the same
+/// features for both builds. It can then reuse the dependencies that do not use tokio.
 const RELEASE_ARGUMENTS: [&str; 8] = [
     "--release",
     "--no-default-features",
@@ -79,7 +81,7 @@ fn run_planted_bugs(simulator: &Path, arguments: &[String]) -> bool {
             continue;
         };
         let seeds = SEEDS_MAX.to_string();
-        // These seeds test the checkers, not the product, so they stay the same.
+        // Always use the same seeds, because this sweep tests the checkers and not the product.
         let mut sweep =
             ["sweep", "--from", "1", "--count", &seeds, "--fail-fast"].map(str::to_owned).to_vec();
         sweep.extend(
@@ -99,7 +101,8 @@ fn build(is_release: bool, with_planted_bugs: bool) -> Option<PathBuf> {
     let (arguments, config, dir): (&[&str], &[&str], _) = if is_release {
         (&RELEASE_ARGUMENTS, &RELEASE_CONFIG, "release")
     } else {
-        // `--workspace` resolves the same dependency features as the tests, so they are built once.
+        // With `--workspace`, cargo resolves the same dependency features as for the tests, so the
+        // dependencies are built only once.
         (&["--workspace"], &DEBUG_CONFIG, "debug")
     };
     let mut command = subprocess::cargo();

@@ -1,7 +1,8 @@
 //! Starts subprocesses without the environment variables that `cargo run` sets for this package.
 //!
-//! Some build scripts (such as ring's) depend on those variables. A build that inherited them would
-//! be redone by the next build from a shell, and vice versa.
+//! Some build scripts (such as ring's) depend on those variables. If a build started here inherited
+//! them, the next build from a shell would recompile those crates, and so would the next build from
+//! here.
 
 use std::error::Error;
 use std::ffi::OsStr;
@@ -39,7 +40,8 @@ pub(crate) fn succeeds(command: &mut Command) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-/// Runs a command. The error names it, unless it started and exited with status 0.
+/// Runs a command. If it cannot be started or does not exit with status 0, returns an error that
+/// names the command.
 pub(crate) fn check(command: &mut Command) -> Result<(), Box<dyn Error>> {
     let status = command.status().map_err(|error| format!("cannot run {command:?}: {error}"))?;
     status.success().then_some(()).ok_or_else(|| format!("{command:?}: {status}").into())

@@ -18,8 +18,8 @@ struct Edit {
     new: &'static str,
 }
 
-/// Turns the working tree into a next release: conversation lists and the stream of remote events
-/// gain a field, and there is one more feature level.
+/// The edits that turn the working tree into a stand-in for the next release. Conversation lists
+/// and the stream of remote events gain a field, and there is one more feature level.
 const NEXT_RELEASE: [Edit; 6] = [
     Edit {
         file: "node/shard/src/read/conversation_lists/window.rs",
@@ -53,8 +53,8 @@ const NEXT_RELEASE: [Edit; 6] = [
     },
 ];
 
-/// Upgrades from `previous_release` to the shipped binary, or else from the working tree to
-/// [`NEXT_RELEASE`]. Returns the exit code of the fault suite.
+/// Tests an upgrade from `previous_release` to the shipped binary. Without `previous_release`,
+/// upgrades from the working tree to [`NEXT_RELEASE`]. Returns the exit code of the fault suite.
 pub(crate) fn run(previous_release: Option<PathBuf>) -> ExitCode {
     let binaries = match previous_release {
         Some(previous) => Ok([previous, paths::shipped_binary()]),
@@ -92,7 +92,8 @@ fn build_stand_ins() -> Result<[PathBuf; 2], Box<dyn Error>> {
     for edit in &NEXT_RELEASE {
         fs::write(source.join(edit.file), edited_text(&source, edit)?)?;
     }
-    // A directory of its own: cargo would take the same crates of another tree for up to date.
+    // Build the edited copy in a separate target directory. In a shared one, cargo would mistake
+    // the crates built from the other tree for up-to-date ones.
     Ok([build(root, &target)?, build(&source, &target.join("upgrade/target"))?])
 }
 
@@ -106,8 +107,10 @@ fn edited_text(source: &Path, edit: &Edit) -> Result<String, Box<dyn Error>> {
     Ok(text.replace(old, new))
 }
 
-/// Runs `cli/tests/upgrade.rs` with the next build. Unlike the fault suite, which expects some
-/// reads to fail, it requires each build to read from the other.
+/// Runs `cli/tests/upgrade.rs` with the next release's build.
+///
+/// That test requires each of the two builds to read successfully from the other. The fault suite
+/// cannot check this, because it expects some reads to fail.
 fn check_remote_reads(binaries: [PathBuf; 2]) -> Result<[PathBuf; 2], Box<dyn Error>> {
     let mut cargo = subprocess::cargo();
     cargo.args(["test", "--workspace", "--test", "binary", "upgrade::rolling_upgrade"]);

@@ -1,10 +1,13 @@
 //! `cargo xtask wasm`: builds the browser's encryption module into `clients/wasm/dist`.
 //!
-//! The module is committed, so that building a node needs no compiler for WebAssembly. Beside it,
-//! `sources.txt` records what it was built from, and [`check`] compares that with the working tree
-//! in a few milliseconds. Each rebuilt copy adds half a megabyte to the repository, so comments and
+//! The module is committed, so that building a node needs no compiler for WebAssembly. Next to the
+//! module, `sources.txt` records what it was built from, and [`check`] compares that record with
+//! the working tree in a few milliseconds.
+//!
+//! Each rebuilt copy adds half a megabyte to the repository. To keep rebuilds rare, comments and
 //! tests do not count as sources, and neither do the parts of `chat` and `proto` that only a node
-//! uses. The release check makes up for that by building the module again and comparing its bytes.
+//! uses. The release check catches any change that this misses, by building the module again and
+//! comparing its bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -18,7 +21,8 @@ use crate::{paths, subprocess};
 const DIST: &str = "clients/wasm/dist";
 const RECORD: &str = "clients/wasm/dist/sources.txt";
 const TARGET: &str = "wasm32-unknown-unknown";
-/// The same sources give the same bytes only with the same compiler.
+/// The version of the compiler. It is pinned because the same sources give the same bytes only with
+/// the same compiler.
 const RUST_VERSION: &str = "1.96.0";
 /// Must be the version of `wasm-bindgen` in `Cargo.toml`.
 const BINDGEN_VERSION: &str = "0.2.131";
@@ -74,7 +78,10 @@ pub(crate) fn check() -> Vec<Finding> {
     changed.into_iter().map(|name| Finding::new(RECORD, 0, describe(name))).collect()
 }
 
-/// `record` has lines `file <path> <hash>`, as in `files`, and lines `crate <name> <version>`.
+/// Returns the files and crates that have changed since `record` was written.
+///
+/// `record` has lines of the form `file <path> <hash>`, like those in `files`, and lines of the
+/// form `crate <name> <version>`.
 fn changed_sources(record: &str, files: &BTreeSet<String>, lock: &str) -> BTreeSet<String> {
     let recorded = record.lines().filter(|line| line.starts_with("file ")).map(str::to_owned);
     let recorded = BTreeSet::from_iter(recorded);
@@ -126,9 +133,10 @@ fn build() -> Result<BTreeMap<&'static str, Vec<u8>>> {
     let mut cargo = subprocess::program(tools.join("rust/bin/cargo"));
     cargo.current_dir(root).env("RUSTC", tools.join("rust/bin/rustc"));
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").env("CARGO_INCREMENTAL", "0");
-    // Without the files and lines of panics, the module depends neither on where it was built nor on
-    // the comments in its sources. `Debug` prints only the name of a type, which saves code. Both
-    // options are unstable, but the compiler is pinned.
+    // `location-detail=none` leaves file names and line numbers out of panics, so the module
+    // depends neither on where it was built nor on the comments in its sources. `fmt-debug=shallow`
+    // makes `Debug` print only the name of a type, which saves code. Both options are unstable, but
+    // the compiler is pinned.
     cargo.env("RUSTC_BOOTSTRAP", "1");
     cargo.env("RUSTFLAGS", "-Zlocation-detail=none -Zfmt-debug=shallow");
     cargo.args(["build", "--package", "synod-e2ee-wasm", "--profile", "wasm", "--target", TARGET]);
@@ -205,7 +213,8 @@ fn packages() -> Result<Vec<Package>> {
     Ok(packages)
 }
 
-/// Lists the crates, followed by each distinct license text. Of a choice, it takes the MIT license.
+/// Lists the crates, followed by each distinct license text. If a crate offers a choice of
+/// licenses, the MIT license is used.
 fn licenses(packages: &[Package]) -> Result<String> {
     let mut list = String::from("# Rust crates in e2ee.wasm\n\n");
     let mut texts: BTreeMap<String, Vec<&str>> = BTreeMap::new();

@@ -86,7 +86,8 @@ impl Default for Expectations {
 /// The result of running all checkers over a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Analysis {
-    /// The worst outcome of any checker. At best unknown if an expectation is unmet.
+    /// The worst outcome of any checker. If an expectation is unmet, the outcome is never better
+    /// than unknown.
     pub outcome: Outcome,
     /// The verdict of each checker, by name.
     pub checks: BTreeMap<&'static str, Verdict>,

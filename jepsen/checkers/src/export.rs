@@ -118,8 +118,8 @@ fn join_with_spaces(numbers: &[u64]) -> String {
 pub fn kafka(history: &History, out: &mut impl Write) -> Result<(), HistoryError> {
     let mut numbers = MessageNumbers::from_history(history);
     let sends = send_ops(history, &numbers);
-    // At equal times, invocations come first, then deliveries, then completions, so that they count
-    // as concurrent.
+    // Events with the same timestamp are ordered as invocations, then deliveries, then completions.
+    // This makes the kafka checker treat their ops as concurrent.
     let mut lines: Vec<(u64, u8, String)> = timeline(&sends)
         .into_iter()
         .map(|(time, is_invocation, id)| {
@@ -169,9 +169,10 @@ fn kafka_send(
     format!(":process {process}, :type {kind}, :f :send, :value [[:send {conv} {message}]]")
 }
 
-/// Writes calls and returns as JSON lines, for a Porcupine model of one log per conversation. An
-/// append returns its `seq` (0 if unknown). A read returns in `saw` all messages that follow the
-/// seq `after`.
+/// Writes calls and returns as JSON lines, for a Porcupine model of one log per conversation.
+///
+/// An append returns its `seq` (0 if unknown). The `saw` field of a read's result lists all
+/// messages that follow the seq in its `after` field.
 ///
 /// # Errors
 /// If writing to `out` fails.

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::history::{OpValue, Recorder};
 
-/// Page sizes, used in turn. Small ones end a page within a log entry.
+/// Page sizes, used in turn. The small sizes make a page end in the middle of a log entry's events.
 const LIMITS: [u32; 7] = [1000, 3, 1000, 40, 1000, 1, 1000];
 
 /// Follows the feed's cursors, with at most one request at a time.
@@ -16,13 +16,13 @@ pub struct FeedConsumer {
 }
 
 impl FeedConsumer {
-    /// Returns whether it has a cursor. No message may be sent before it does.
+    /// Returns whether the consumer has a cursor. No message may be sent before it has one.
     pub fn has_started(&self) -> bool {
         self.cursor.is_some()
     }
 
-    /// Returns the index of the node, out of `nodes`, and the path for the next request. The caller
-    /// records [`OpValue::FeedPoll`] before it sends the request.
+    /// Returns where to send the next request: the index of a node (less than `nodes`) and the
+    /// path. The caller records [`OpValue::FeedPoll`] before it sends the request.
     pub fn next_request(&mut self, nodes: usize) -> (usize, String) {
         self.requests += 1;
         let cursor = self.cursor.as_deref();
@@ -31,8 +31,8 @@ impl FeedConsumer {
         (self.requests % nodes, path)
     }
 
-    /// Takes the response to the latest request, and returns the observations to record. A failure
-    /// that may be temporary has none.
+    /// Processes the response to the latest request, and returns the observations to record. A
+    /// failure that may be temporary yields no observations.
     ///
     /// # Errors
     /// A description if the cursor was refused or the page is malformed.

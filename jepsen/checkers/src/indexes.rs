@@ -50,9 +50,10 @@ impl ObservedLogs {
     }
 
     fn insert(&mut self, conv: ConversationRef, entry: MessageEntry, op: u32) {
-        // In a complete history, every seq up to a valid one is observed at least once. The factor
-        // of four allows for histories that start late, while a corrupt seq still cannot exhaust
-        // memory.
+        // The log is a vector indexed by seq, so a corrupt, huge seq could exhaust memory. Reject a
+        // seq that is implausibly high. In a complete history, a seq and all seqs before it are
+        // each observed at least once, so no valid seq exceeds the number of observations. The
+        // factor of four allows for histories that start late.
         if entry.seq == 0
             || entry.seq > self.observation_count.saturating_mul(4).saturating_add(1024)
         {
@@ -96,8 +97,8 @@ impl ObservedLogs {
     }
 }
 
-/// Returns whether two observations are of the same message. Ignores the chain hash, and the order
-/// number if either lacks one.
+/// Returns whether two observations are of the same message. The chain hash is never compared, and
+/// the order numbers are compared only if both observations have one.
 pub(crate) fn is_same_message(one: &MessageEntry, other: &MessageEntry) -> bool {
     one.from == other.from
         && one.hash == other.hash

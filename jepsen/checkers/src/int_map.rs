@@ -9,8 +9,8 @@ pub(crate) type IntSet<K> = HashSet<K, BuildHasherDefault<IntHasher>>;
 /// An odd multiplier with evenly distributed bits.
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Not resistant to hash flooding, which is acceptable because the keys do not come from an
-/// adversary.
+/// A fast hasher for integers. It does not resist hash flooding, which is acceptable because the
+/// keys do not come from an adversary.
 #[derive(Default)]
 pub(crate) struct IntHasher(u64);
 

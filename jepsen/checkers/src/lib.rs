@@ -2,9 +2,9 @@
 //! no files, reads no clock and starts no threads.
 //!
 //! A run, simulated or on real processes, is recorded as a [`History`] of ops: client requests and
-//! their outcomes, deliveries to devices, each replica's final state, and the nemesis's faults.
-//! [`analyze`] runs every [`Checker`] over the history and reports it as valid, violated or
-//! unknown.
+//! their outcomes, deliveries to devices, each replica's final state, and the faults that were
+//! injected. [`analyze`] runs every [`Checker`] over the history and reports it as valid, violated
+//! or unknown.
 
 mod analysis;
 mod checks;

@@ -120,7 +120,8 @@ fn sample(history: &History, attempts: &SendAttempts) -> Vec<(u32, Vec<TimedOp>)
 struct SearchState<'d> {
     ops: &'d [TimedOp],
     log: Vec<u32>,
-    /// Hashes of the states (linearized ops and log) already explored.
+    /// Hashes of the search states that were already explored. A state consists of the set of ops
+    /// linearized so far and the resulting log.
     visited: IntSet<(u64, u64)>,
     steps: u64,
 }
@@ -162,8 +163,8 @@ impl SearchState<'_> {
         Some(false)
     }
 
-    /// Returns `None` if the op cannot be linearized next, otherwise the message that it appends,
-    /// if any.
+    /// Checks whether the op can be linearized next. Returns `None` if it cannot,
+    /// `Some(Some(message))` for a legal append, and `Some(None)` for a legal read.
     fn try_apply(&self, index: usize) -> Option<Option<u32>> {
         match &self.ops[index].action {
             LogAction::Append { message, seq } => {

@@ -188,8 +188,8 @@ fn unnumbered_messages_are_identified_by_hash() {
     assert_anomaly(builder, "exactly_once", "duplicate");
 }
 
-/// The cluster assigns order numbers to unnumbered messages. Readers see them, but the sender's
-/// acknowledgement has none.
+/// If a device sends a message without an order number, the cluster assigns one. Readers see that
+/// number, but the acknowledgement to the sender does not include it.
 #[test]
 fn unnumbered_messages_are_not_reported_as_order_gaps() {
     let mut builder = basic_history();
@@ -217,7 +217,8 @@ fn overtaken_history(between: impl FnOnce(&mut HistoryBuilder)) -> HistoryBuilde
 fn detects_reordered_unnumbered_messages_on_one_connection() {
     assert_anomaly(overtaken_history(|_| ()), "session", "overtaken");
     assert_valid(overtaken_history(|builder| builder.connect("alice/1", 2)));
-    // The retry may be the try that took effect.
+    // Here one of the two messages is also retried. The retry may be the try that took effect, so
+    // the reverse order is valid.
     assert_valid(overtaken_history(|builder| {
         builder.invoke_with_hash("alice/1", "c", 0, 500);
     }));
@@ -749,7 +750,8 @@ fn stall_is_a_violation_only_with_a_quorum() {
     assert_anomaly(stall(true), "live", "stall");
 }
 
-/// Errors that decide nothing, including the client's own, do not count as progress.
+/// An error that does not settle the outcome of a send does not count as progress. This includes
+/// errors that the client raises itself.
 #[test]
 fn detects_stall_despite_undecided_errors() {
     for code in ["unavailable", "unreachable", "outbox_full", "stopped"] {
@@ -810,7 +812,8 @@ fn detects_stale_presence() {
 
 #[test]
 fn unread_count_may_stop_only_at_a_limit_and_must_say_so() {
-    // Alice has read nothing. Bob sends first, then she does, and Bob sends the last message.
+    // Builds a history in which Alice has read nothing. Bob sends all but one of his `by_bob`
+    // messages, then Alice sends `by_alice` messages, and then Bob sends his last one.
     let build = |[by_bob, by_alice]: [u64; 2], unread, is_unread_capped| {
         let mut builder = HistoryBuilder::new();
         builder.connect_devices(&["alice/1", "bob/1"]);
@@ -1212,7 +1215,8 @@ fn phantom_messages_get_distinct_numbers_in_export() {
     assert_eq!(append.matches("[[:r \"c\" [0 1 2 3 4 5 6 7]]]").count(), 3);
 }
 
-/// The kafka checker treats a skipped offset as lost, but a device never receives its own messages.
+/// The kafka checker treats a skipped offset as lost. A device never receives its own messages, so
+/// the export must add them to the device's polls.
 #[test]
 fn kafka_polls_include_own_messages() {
     let mut builder = basic_history();
@@ -1271,14 +1275,16 @@ fn names_are_escaped_as_valid_edn_strings() {
     assert!(append.contains("e\u{301}\u{7f}\\u0001") && !append.contains("\\u{"));
 }
 
-/// Builds a history in which the feed's consumer reads `seqs` of six messages, and then the end.
+/// Builds a history with six messages, in which the feed's consumer reads the messages at `seqs`
+/// and then gets an empty page.
 fn feed_history(seqs: &[u64]) -> HistoryBuilder {
     let mut builder = basic_history();
     builder.observe(OpValue::FeedPoll);
     seqs.iter()
         .for_each(|&seq| builder.observe(OpValue::FeedMessage { conv: builder.conv("c"), seq }));
     builder.observe(OpValue::FeedPoll);
-    // A message that is acknowledged while the request is under way may be left for the next one.
+    // This message is acknowledged while the feed request is in flight, so the feed may leave it
+    // for the next request.
     builder.send_ok("alice/1", "c", 4);
     builder.observe(OpValue::FeedEnd);
     builder.final_reads("c");

@@ -11,8 +11,8 @@ pub fn bug(bug: Bug) -> bool {
     *ACTIVE_BUG.get_or_init(from_environment) == Some(bug)
 }
 
-/// Activates a bug, or none, for this process. Returns `false` if it is too late because a bug was
-/// already selected or queried.
+/// Makes `bug` the active bug of this process, or selects no bug if it is `None`. Returns `false`
+/// if the choice is already fixed, because a bug was selected or queried earlier.
 pub fn activate(bug: Option<Bug>) -> bool {
     ACTIVE_BUG.set(bug).is_ok()
 }

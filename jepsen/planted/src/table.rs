@@ -9,21 +9,27 @@
 //! - `damage`: recovery must not continue without the contents of a damaged journal.
 //! - `flush`: a log must not be purged beyond what the tables have made durable.
 //! - `tables`: the table engine must not damage its own rows, or serve a range that it has lost.
-//! - `repair`: after a repair or a partial snapshot, a replica must be readable and equal to the others.
-//! - `keys`: the member list that a handshake claims to know, which no client history records.
-//! - `placement`: a voter must keep its replica, and a node must delete one that has moved away.
-//! - `reads`: reads on one connection must not go back, and after the drain every node must give
-//!   the same answer, whichever shards it holds.
-//! - `sign-out`, `resume`, `queries`, `isolation`, and parts of `delivery`, `reads` and `authz`: the
-//!   episodes that follow a run with more nodes than replicas.
-//! - `channel`: the order of a channel's posts, and who may send and receive them.
-//! - Part of `changes`, for `history_omits_edits`: how often a message had been edited when it
-//!   was read, which histories do not record either.
+//! - `repair`: after a repair or a partial snapshot, a replica must be readable and equal to the
+//!   others.
+//! - `keys`: checks the member list that a handshake claims to know. No client history records that
+//!   list.
+//! - `placement`: a node that is a voter of a shard must keep its replica, and a node must delete a
+//!   replica that has moved to another node.
+//! - `reads`: a read must not return older data than an earlier read on the same connection. After
+//!   the drain at the end of the run, every node must give the same answer, whichever shards it
+//!   holds.
+//! - `sign-out`, `resume`, `queries`, `isolation`, and parts of `delivery`, `reads` and `authz`:
+//!   these are checked in the episodes that follow a run with more nodes than replicas.
+//! - `channel`: checks the order of a channel's posts, and who may send and receive them.
+//! - Part of `changes`, for `history_omits_edits`: checks how often a message had been edited when
+//!   it was read. Histories do not record that either.
 //!
-//! One bug needs more load than a simulated run has. Its check is the name of a test in its crate.
+//! One bug needs more load than a simulated run has. For that bug, the table names a test in the
+//! bug's crate as the check.
 //!
-//! Clients would notice the first three too late or hardly ever, because the next fsync of the
-//! segment covers the unsynced data and a single damaged replica is outvoted.
+//! The simulator checks `fsync`, `adopted` and `damage` directly because clients would notice a
+//! violation too late or hardly ever. Data that was left unsynced becomes durable with the next
+//! fsync of its segment, and a single damaged replica is outvoted by the others.
 
 /// The description of one planted bug, for tools that run them all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -113,7 +113,8 @@ async fn upload(shared: &SharedState, process: u32, rng: &mut SeededRng) -> bool
             }
             None => (OpKind::Info, unassigned),
         },
-        // The node may have stored the bytes before refusing, but no client knows an id for them.
+        // The node may have stored the bytes before it refused the upload. The op still counts as
+        // failed, because no client knows an id with which to fetch them.
         Ok(_) | Err(Certainty::Definite) => (OpKind::Fail, unassigned),
         Err(Certainty::Unknown) => (OpKind::Info, unassigned),
     };
@@ -167,7 +168,8 @@ pub(crate) async fn final_fetches(shared: &SharedState, deadline: Instant) -> Ve
     let all = assets.iter().flat_map(|asset| (0..nodes).map(move |node| (node, asset)));
     let reads = all.map(|(node, asset)| async move {
         loop {
-            // Only the last attempt counts as final, because the node may still be catching up.
+            // The node may still be catching up, so only the last attempt before the deadline is
+            // recorded as a final fetch.
             let is_last = Instant::now() + RETRY_INTERVAL >= deadline;
             let process = shared.recorder.new_process();
             match fetch(shared, process, node, asset, is_last).await {

@@ -66,8 +66,8 @@ pub(super) async fn wait_for_key_packages(shared: &SharedState) -> Result<(), St
     Ok(())
 }
 
-/// Enables encryption in the conversations that call for it, and waits until all members have
-/// received the keys.
+/// Enables encryption in the conversations that are meant to be encrypted, and waits until all
+/// members have received the keys.
 pub(super) async fn encrypt_conversations(
     shared: &SharedState,
     native_clients: &[Arc<NativeClient>],
@@ -114,8 +114,8 @@ async fn encrypt(shared: &SharedState, owner: &NativeClient, chat: usize) -> Res
 /// Waits until all messages are sent and delivered, then disconnects the native clients. Returns
 /// the outboxes that did not drain.
 ///
-/// A connected client may change keys at any time, and the logs must not change while replicas are
-/// compared.
+/// The clients are disconnected because a connected client may change keys at any time. That adds a
+/// message to the conversation's log, and the logs must not change while replicas are compared.
 pub(super) async fn quiesce(
     shared: &SharedState,
     devices: &DeviceClients,
@@ -139,13 +139,14 @@ pub(super) async fn quiesce(
         {
             return unsent.into_iter().flatten().collect();
         }
-        // A client changed keys just before it disconnected. Reconnect and try again.
+        // A log has grown, so a client changed keys just before it disconnected. Reconnect the
+        // clients and try again.
         native_clients.iter().for_each(|native| native.connect(native.actor()));
     }
 }
 
-/// Converts a message read from a replica into a history entry. A ciphertext that differs from the
-/// first replica's gets a different hash.
+/// Converts a message read from a replica into a history entry. If its ciphertext differs from the
+/// one that was first read from any replica, the entry gets a different hash.
 pub(super) fn replica_entry(shared: &SharedState, chat: usize, message: &Message) -> MessageEntry {
     let entry = shared.history_entry(message);
     if !shared.population.chats[chat].encrypted {

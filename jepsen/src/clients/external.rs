@@ -47,14 +47,17 @@ pub(crate) struct ExternalClient {
     last_status: Mutex<HashMap<usize, (u64, u64)>>,
 }
 
-/// Matches responses to attempts. In the JSON protocol, a response names only the message.
+/// Matches responses to send attempts. In the JSON protocol, a response identifies only the
+/// message, not which attempt to send it is being answered.
 #[derive(Debug, Default)]
 struct Attempts {
     /// The latest unanswered attempt on this connection, by message id. It may have timed out.
     unanswered: HashMap<String, oneshot::Sender<Value>>,
-    /// The ids of the messages that have had two attempts unanswered on one connection. A refusal
-    /// of such a message may be the late response to an earlier attempt. Never cleared, because
-    /// a refusal can be recorded after its connection has closed.
+    /// The ids of the messages for which two attempts were unanswered at the same time on one
+    /// connection.
+    ///
+    /// If such a message is refused, the refusal may be the late response to the earlier attempt.
+    /// The set is never cleared, because a refusal can be recorded after its connection has closed.
     overlapping: HashSet<String>,
 }
 
@@ -101,11 +104,11 @@ enum SendResponse {
     NoResponse,
 }
 
-/// The outcome of a send op, including its retries.
+/// The outcome of a send op, after all its retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SendOutcome {
     Stored,
-    /// Not stored. The order number can be reused.
+    /// The message was refused and not stored, so its order number can be reused.
     Refused,
     /// Another message already has this order number.
     Conflict,
@@ -479,8 +482,8 @@ impl ExternalClient {
         self.record_completion(&duplicate, process, &response);
     }
 
-    /// Sends a different message with the same order number. The server must refuse it and never
-    /// deliver it.
+    /// Sends a different message with the same order number as `message`. The server must refuse
+    /// the new message and never deliver it.
     async fn send_conflicting(&self, message: &TestMessage, process: &mut u32) {
         let mut conflicting = message.clone();
         conflicting.id.push('x');

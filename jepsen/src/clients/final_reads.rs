@@ -28,8 +28,8 @@ use crate::recorder::OpContext;
 
 const PAGE_SIZE: u32 = 100;
 const CONCURRENT_READERS: usize = 6;
-/// A member who was out of a group for a while may never receive its last message, so the wait is
-/// capped.
+/// How long to wait for a member who is repeatedly removed and added. Such a member may never
+/// receive the group's last message.
 const CHURNING_MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Extra wait beyond the time within which presence must converge.
 const PRESENCE_MARGIN: Duration = Duration::from_secs(1);
@@ -84,8 +84,8 @@ async fn send_final_messages(
 ) -> Vec<String> {
     let chats = shared.population.chats.iter().enumerate();
     let sends = chats.map(|(index, chat)| async move {
-        // Skip conversations between two external clients. Other conversations exercise their
-        // shard.
+        // Only native clients send the final message, so skip a conversation between two external
+        // clients. Other conversations test the same shard.
         let native = chat.members.iter().find_map(|member| native_clients.get(*member))?;
         let is_acknowledged = native.send_final_message(index, deadline).await;
         (!is_acknowledged)
@@ -291,7 +291,7 @@ async fn wait_for_devices(
     logs: &BTreeMap<usize, Vec<MessageEntry>>,
     deadline: Instant,
 ) {
-    // Wait concurrently, because some devices will time out.
+    // Wait for all devices concurrently, because the wait for some of them will time out.
     let native_clients = devices.native_clients.iter().map(|native| async move {
         let received = |chat_index| native.received(chat_index);
         let device = wait_for_device(shared, native.actor(), logs, deadline, received).await;

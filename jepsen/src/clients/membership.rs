@@ -1,7 +1,8 @@
 //! The membership workload: removes one member from a group and adds it again, repeatedly, while
 //! all members keep sending.
 //!
-//! Only the commit order may decide the outcome of a message that races with a removal.
+//! When a message races with a removal, the outcome of the message must depend only on which of the
+//! two is committed first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use crate::rng::SeededRng;
 /// Maximum number of attempts to add the member back if it is outside the group when the run stops.
 const FINAL_ADD_TRIES_MAX: u32 = 3;
 
-/// Alternately removes and adds the group's churning member until the run stops, then tries to
-/// leave it in the group.
+/// Alternately removes and adds one member of the group (the churning member) until the run stops.
+/// If the member is then outside the group, tries to add it back.
 pub(crate) async fn churn_member(
     shared: Arc<SharedState>,
     owner: Arc<NativeClient>,

@@ -36,9 +36,11 @@ pub(crate) struct NativeClient {
     actor: usize,
     transport: OpTransport,
     session: Mutex<Option<Client>>,
-    /// Finishes once everything that the session delivered is recorded.
+    /// The task that records the session's deliveries. It finishes once it has recorded all of
+    /// them.
     inbox_task: Mutex<Option<JoinHandle<()>>>,
-    /// State that persists across sessions. Encryption needs it to retain keys.
+    /// The client's store, which persists across sessions. A device that uses encryption needs it
+    /// to keep its keys.
     memory_store: Option<MemoryStore>,
     session_count: Mutex<u32>,
     node: AtomicU8,
@@ -150,14 +152,15 @@ impl NativeClient {
         }
         let inbox_task = self.inbox_task.lock().take();
         if let Some(inbox_task) = inbox_task {
-            // The store is free only once this task ends. If it panicked, it has still recorded
-            // what it received.
+            // Wait for the task that records deliveries, because the next session cannot reuse the
+            // client's store until that task ends. A panic in the task is ignored, because the task
+            // has still recorded what it received.
             let _ = inbox_task.await;
         }
     }
 
-    /// Waits until the persistent outbox, if any, is empty. Describes what remains if the deadline
-    /// passes first.
+    /// Waits until the persistent outbox, if any, is empty. If the deadline passes first, returns a
+    /// description of what is still in the outbox.
     pub(crate) async fn wait_for_empty_outbox(&self, deadline: Instant) -> Option<String> {
         let client = self.client().filter(|_| self.memory_store.is_some())?;
         loop {

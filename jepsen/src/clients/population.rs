@@ -96,7 +96,8 @@ impl Population {
             .for_each(|number| population.add_unnumbered(number, seed));
         let Self { actors, chats } = &mut population;
         for chat in chats.iter_mut().filter(|_| workload.encrypted) {
-            // External clients do not support encryption.
+            // External clients do not support encryption, so only conversations without one are
+            // encrypted.
             chat.encrypted =
                 chat.members.iter().all(|member| actors[*member].client_kind != ClientKind::Text);
         }
@@ -108,8 +109,8 @@ impl Population {
         population
     }
 
-    /// Adds direct conversations: native clients in a ring and then at random, and each external
-    /// client with one native client and with the next external client.
+    /// Adds direct conversations. Native clients are paired in a ring first, and then at random.
+    /// Each external client is paired with one native client and with the next external client.
     fn add_direct_chats(&mut self, workload: &Workload, native_count: usize, rng: &mut SeededRng) {
         let mut created = 0;
         let mut tries = 0;

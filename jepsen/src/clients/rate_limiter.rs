@@ -13,7 +13,7 @@ const BURST_DIVISOR: u32 = 5;
 /// Issues send permits at a fixed rate.
 #[derive(Debug)]
 pub(crate) struct RateLimiter {
-    /// Locked while waiting, so that callers are served in order.
+    /// A caller holds this lock while it waits for a permit, so that callers are served in order.
     bucket: Mutex<TokenBucket>,
     stopped: SetOnce<()>,
 }
@@ -43,7 +43,7 @@ impl RateLimiter {
 
     /// Makes all current and future calls to `acquire` return `false`.
     pub(crate) fn stop(&self) {
-        // An error means that it was stopped before.
+        // An error only means that the limiter was already stopped.
         let _ = self.stopped.set(());
     }
 }

@@ -66,8 +66,8 @@ async fn reaction_loop(shared: Arc<SharedState>, task: u64, mut rng: SeededRng) 
         let spec = &shared.population.chats[chat];
         let head = shared.head(chat);
         let actor = *rng.pick(&spec.members);
-        // A removed member cannot see messages, and encrypted conversations carry reactions inside
-        // their ciphertext.
+        // Skip the churning member, who cannot see messages while removed. Also skip encrypted
+        // conversations, which carry reactions inside their ciphertext.
         if head == 0 || spec.encrypted || spec.churning_member == Some(actor) {
             continue;
         }
@@ -90,7 +90,8 @@ async fn react(
 ) -> bool {
     let conv = shared.conv_refs[request.chat];
     let device = shared.slots[request.actor].device;
-    // A replaced reaction loses its text, so a change is identified by its author and message.
+    // When a later reaction replaces this one, this one's text is lost. The hash that identifies
+    // the change therefore covers only the author and the target message, and not the text.
     let hash = payload_hash(
         shared.population.actors[request.actor].user.as_str(),
         &request.seq.to_string(),

@@ -18,8 +18,8 @@ use super::shared::SharedState;
 use crate::recorder::OpContext;
 use crate::rng::SeededRng;
 
-/// A read starts this many messages before the known head, so that its page is not full and reveals
-/// the end of the log.
+/// A read starts this many messages before the highest seq that any client has seen. That is close
+/// enough to the end that the page is not full, so the page shows where the log ends.
 const READ_BEHIND_HEAD: u64 = 40;
 const READER_TASKS: u64 = 6;
 const PAGE_SIZE: usize = 100;
@@ -86,8 +86,8 @@ pub(crate) fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// Sleeps until the next tick, so that `tasks` tasks together tick `per_mille` times per 1,000
-/// seconds.
+/// Sleeps until the calling task's next tick. The ticks are spaced so that `tasks` tasks together
+/// tick `per_mille` times per 1,000 seconds.
 async fn wait_for_tick(next: &mut Instant, per_mille: u64, tasks: u64) {
     *next += Duration::from_micros(1_000_000_000 * tasks / per_mille.max(1));
     *next = (*next).max(Instant::now());
@@ -170,15 +170,16 @@ async fn read_page(
         RestResult::Success(page) => {
             let entries = parse_entries(shared, &page);
             let last = entries.last().map_or(after, |entry| entry.seq);
-            // An empty page does not reveal the head if `after` may be past the end, or if older
-            // messages are hidden from a member who rejoined.
+            // An empty page does not always show where the log ends: `after` may be past the end,
+            // or older messages may be hidden from a member who rejoined.
             let is_conclusive = !entries.is_empty() || (after == 0 && !is_churning);
             let reached_head = page["next_after_id"].is_null() && is_conclusive;
             (OpKind::Ok, value(entries, reached_head.then_some(last), None), false)
         }
         RestResult::Failure(code) => {
             let code = shared.recorder.error_code(&code);
-            // A lagging replica may refuse a member who has already rejoined.
+            // A replica that lags behind may refuse a non-linearizable read by a member who has
+            // already rejoined. Such a refusal is recorded as indeterminate, not as a failure.
             let may_lag = is_churning && level != ReadLevel::Linearizable;
             let kind = if may_lag { OpKind::Info } else { OpKind::Fail };
             (kind, value(Vec::new(), None, Some(code)), may_lag)
@@ -241,7 +242,8 @@ async fn query_presence(shared: &SharedState, node: usize, observer: usize, user
     }
 }
 
-/// Queries every node for the presence of each conversation's members, as its first member.
+/// For each conversation, queries every node for the presence of its members. The queries are made
+/// as the conversation's first member.
 pub(super) async fn query_all_presence(shared: &SharedState) {
     for chat in &shared.population.chats {
         for user in &chat.members[1..] {

@@ -28,7 +28,8 @@ use crate::scenario::Workload;
 pub struct ClientsPlan {
     /// The client addresses of all nodes, including those that join later. The first is node 1.
     pub nodes: Vec<SocketAddr>,
-    /// How many of them, from the first, are members at the end. The final reads go to these.
+    /// The number of nodes, counted from the start of `nodes`, that are cluster members at the end
+    /// of the run. The final reads go to these nodes.
     pub final_nodes: usize,
     /// The path of the CA certificate that signs the nodes' certificates.
     pub ca: PathBuf,
@@ -132,13 +133,14 @@ impl SharedState {
     /// Waits until the run has reached `phase`.
     pub(crate) async fn wait_for_phase(&self, phase: RunPhase) {
         let mut phase_rx = self.phase.clone();
-        // If the sender is gone, the run is over.
+        // Ignore the error: it means that the channel's sender was dropped, so the run is over.
         let _ = phase_rx.wait_for(|now| *now >= phase).await;
     }
 
     /// Sleeps for `duration`, or until the run stops if that is sooner.
     pub(crate) async fn sleep_unless_stopped(&self, duration: Duration) {
-        // The caller checks the phase either way.
+        // The result is ignored, because the caller checks the phase whether or not the wait timed
+        // out.
         let _ = timeout(duration, self.wait_for_phase(RunPhase::Stop)).await;
     }
 
@@ -204,7 +206,8 @@ impl SharedState {
             | EncryptionStatus::Decrypted
             | EncryptionStatus::Relation
             | EncryptionStatus::Handshake => payload_hash(&message.message_id, text),
-            // Use a hash that matches no send, so that the checker reports the message.
+            // A message must never be unreadable for one of these reasons. Give it a hash that
+            // matches no send, so that the checker reports it.
             EncryptionStatus::Unreadable(
                 reason @ (UnreadableReason::AuthenticationFailed
                 | UnreadableReason::UnexpectedPlaintext

@@ -1,7 +1,8 @@
 //! Runs admin commands against the cluster through the `synod` CLI.
 //!
-//! The harness claims the cluster with a secret whose hash is in the nodes' config. Commands run in
-//! the client namespace, so they are subject to the same partitions as clients.
+//! The harness becomes the cluster's operator (it claims the cluster) by presenting a secret whose
+//! hash is in the nodes' config. Commands run in the client namespace, so they are subject to the
+//! same partitions as clients.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -13,7 +14,8 @@ use super::error::{ErrorContext as _, HarnessError};
 use super::time::poll_until;
 use super::{Cluster, shell};
 
-/// The claim secret, unless `synod init` generated one.
+/// The secret with which the harness claims the cluster. It is not used if `synod init` generated a
+/// secret.
 pub(super) const CLAIM_SECRET: &str = "the harness of the black box claims this cluster";
 /// The harness's name in the audit log.
 const OPERATOR_NAME: &str = "jepsen";
@@ -66,7 +68,8 @@ impl Cluster {
         let output = poll_until(RETRY_TIMEOUT, RETRY_INTERVAL, || {
             let result =
                 shell::run_command(self.in_client_namespace(self.admin_command(args, first)), None);
-            // Try another node next: a partitioned node responds but cannot execute the command.
+            // Start the next attempt at another node, because this node may be partitioned from its
+            // peers. It would then respond but be unable to execute the command.
             first += 1;
             result.map_err(|error| last_error = error).ok()
         });

@@ -212,7 +212,8 @@ impl NodeCgroups {
     /// Removes the cgroups. Their processes must have exited.
     pub fn remove(&self) {
         for (_, dir) in &self.dirs {
-            // This fails if a process is still exiting. A later cleanup of this run id removes it.
+            // This fails if a process is still exiting. A later cleanup of this run id then removes
+            // the cgroup.
             let _ = fs::remove_dir(dir);
         }
     }

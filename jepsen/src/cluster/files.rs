@@ -12,7 +12,8 @@ use super::error::{ErrorContext as _, HarnessError};
 use super::plan::{CLIENT_PORT, ClusterPlan, Host, OPERATIONS_PORT, PEER_PORT};
 use crate::net::NameServers;
 
-/// The file in the run directory that nodes with DNS names have as `/etc/resolv.conf`.
+/// The file in the run directory that a node sees as `/etc/resolv.conf` if the nodes have DNS
+/// names.
 pub(super) const RESOLV_CONF: &str = "resolv.conf";
 /// The cluster id, which is part of the peer certificates.
 const CLUSTER_ID: &str = "jepsen";

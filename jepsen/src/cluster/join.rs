@@ -1,5 +1,7 @@
-//! Adds nodes that start with an empty disk and a join token: all but the first node after
-//! `synod init`, replacements (which get a new id), and nodes that grow the cluster.
+//! Adds nodes to the cluster. Each starts with an empty disk and a join token.
+//!
+//! Three kinds of node join this way: all nodes but the first in a cluster created with
+//! `synod init`, replacement nodes (which get a new id), and nodes that grow the cluster.
 
 use std::fs;
 use std::process::ExitStatus;
@@ -33,7 +35,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the cluster-assigned id that node number `node` has or last had.
+    /// Returns the id that the cluster most recently assigned to the node that the harness numbers
+    /// `node`.
     #[must_use]
     pub(crate) fn node_id(&self, node: u8) -> u64 {
         self.ids.latest_id(node)
@@ -85,8 +88,11 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Deletes the node with the highest number, which the cluster has removed. It may be added
-    /// again. A removed node exits successfully, so only another exit is recorded.
+    /// Deletes the node with the highest number, which the cluster has removed. The node may be
+    /// added again later.
+    ///
+    /// A removed node is expected to exit successfully, so its exit is recorded only if it has
+    /// another status.
     pub(crate) fn delete_last_node(&mut self) -> Result<(), HarnessError> {
         let number = self.node_count();
         let exit = self.node_mut(number).collect_exit();

@@ -38,7 +38,8 @@ pub struct Node {
     pub(crate) shim: Option<Shim>,
     pub(crate) process: Option<NodeProcess>,
     launch: LaunchConfig,
-    /// The soft limit on open files to restore, while a fault has lowered it.
+    /// The original soft limit on open files. It is saved here while a fault has lowered the limit,
+    /// so that it can be restored.
     original_file_limit: Option<String>,
 }
 

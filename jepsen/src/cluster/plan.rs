@@ -12,7 +12,8 @@ pub const CLIENT_PORT: u16 = 9300;
 pub const PEER_PORT: u16 = 9301;
 /// The operations port.
 pub const OPERATIONS_PORT: u16 = 9302;
-/// The prefix, followed by the run id, of every resource that a run creates on the machine.
+/// The name of every resource that a run creates on the machine starts with this prefix, followed
+/// by the run id.
 pub const RESOURCE_PREFIX: &str = "sj";
 /// The environment variable that makes a test build act as the next release. Regular builds ignore
 /// it.
@@ -67,10 +68,13 @@ pub struct ClusterPlan {
     /// Whether the first node is bootstrapped with `synod init`, which creates the cluster's own
     /// CA, and the others join with a token. Otherwise every config lists all nodes.
     pub use_init: bool,
-    /// The zone of each node, or none. Needs `use_init`.
+    /// The zone of each node, or an empty list if the nodes have no zones. Zones need `use_init`.
     pub zones: Vec<String>,
-    /// Whether nodes advertise a DNS name for their peer port. Needs `use_init` and plain directories,
-    /// because a node with its own `resolv.conf` holds a copy of all mounts.
+    /// Whether nodes advertise a DNS name for their peer port. Needs `use_init`, and plain
+    /// directories instead of disk images.
+    ///
+    /// Each node then runs in a mount namespace of its own to get its own `resolv.conf`. That
+    /// namespace holds a copy of all mounts, which would include those of the disk images.
     pub peer_names: bool,
     /// Complete TOML tables to append to every node's config.
     pub extra_config: String,
@@ -148,7 +152,7 @@ impl ClusterPlan {
         self.zones.get(usize::from(node) - 1)
     }
 
-    /// Returns the nodes of the zone that has the most, if there are zones.
+    /// Returns the nodes of the zone with the most nodes, if the plan has zones.
     #[must_use]
     pub fn largest_zone(&self) -> Vec<u8> {
         let nodes_in =

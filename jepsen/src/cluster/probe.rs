@@ -88,7 +88,8 @@ impl NodeIdMap {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id, node);
     }
 
-    /// Returns the node number for `id`. An unknown id maps to itself, as for the initial nodes.
+    /// Returns the node number for `id`. An id that is not in the map is used as the node number,
+    /// which is correct for the initial nodes.
     fn node_number(&self, id: u64) -> Option<u8> {
         let ids = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         ids.get(&id).copied().or_else(|| u8::try_from(id).ok())
@@ -139,8 +140,8 @@ impl ClusterProbe {
         Ok(String::from_utf8_lossy(&body).into_owned())
     }
 
-    /// Returns each group's leader and term, according to the nodes that claim leadership. The
-    /// higher term wins.
+    /// Returns each group's leader and term, according to the nodes that claim leadership. If
+    /// several nodes claim to lead a group, the one with the highest term is returned.
     #[must_use]
     pub fn leaders(&self) -> BTreeMap<u32, (u8, u64)> {
         let nodes: Vec<u8> = self.namespaces.keys().copied().collect();
@@ -159,8 +160,8 @@ impl ClusterProbe {
         majority_leaders(&statuses, nodes.len(), |id| self.ids.node_number(id))
     }
 
-    /// Returns whether `node` considers `other` alive, or `None` if it does not respond or list
-    /// `other`.
+    /// Returns whether `node` considers `other` alive. Returns `None` if `node` does not respond,
+    /// or if its status does not list `other`.
     #[must_use]
     pub fn considers_alive(&self, node: u8, other: u8) -> Option<bool> {
         let status = self.status(node).ok()?;
@@ -190,7 +191,8 @@ pub(crate) fn http_get(address: SocketAddr, path: &str) -> io::Result<(u16, Vec<
         let response = runtime.block_on(async { timeout(REQUEST_TIMEOUT, request).await })??;
         Ok((response.status, response.body.into()))
     };
-    // The caller may already be inside a runtime. A new thread inherits its network namespace.
+    // Run the request on a new thread, because the caller may already be inside an async runtime.
+    // The new thread inherits the caller's network namespace.
     std::thread::scope(|scope| scope.spawn(get).join().expect("the request should not panic"))
 }
 
@@ -219,9 +221,13 @@ fn claimed_leaders(
     leaders
 }
 
-/// Returns the leaders and terms that more than half of a group's replicas report. A group that no
-/// node reports as remote runs on all `nodes`. A node's report is ignored if another node does not
-/// list it as a replica: it may have been removed without knowing.
+/// Returns the leaders and terms that more than half of a group's replicas report.
+///
+/// A node that does not hold a group reports the group as remote, together with a list of its
+/// replicas. If no node reports a group as remote, the group has a replica on all `nodes`.
+///
+/// A node may have been removed from a group without knowing it. Its report about the group is
+/// therefore ignored if it is missing from another node's list of the group's replicas.
 fn majority_leaders(
     statuses: &[NodeStatus],
     nodes: usize,

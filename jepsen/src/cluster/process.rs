@@ -31,7 +31,8 @@ pub(crate) struct LaunchConfig {
     pub(crate) environment: Vec<(&'static str, PathBuf)>,
     /// The file that the node sees as `/etc/resolv.conf`.
     pub(crate) resolv_conf: Option<PathBuf>,
-    /// `None` for a node that bootstraps the cluster.
+    /// The token with which the node joins the cluster, or `None` if the node bootstraps the
+    /// cluster.
     pub(crate) join_token: Option<String>,
 }
 
@@ -73,7 +74,8 @@ impl NodeProcess {
         self.child.id()
     }
 
-    /// Sends `signal` unless the process has exited, because its pid may have been reused.
+    /// Sends `signal` to the process. Does nothing if the process has exited, because its pid may
+    /// have been reused.
     fn signal(&mut self, signal: Signal) -> Result<(), HarnessError> {
         if self.exit_status().is_some() {
             return Ok(());

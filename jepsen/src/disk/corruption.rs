@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use crate::cluster::{ErrorContext as _, HarnessError};
 use crate::rng::SeededRng;
 
-/// The maximum number of used bytes that a truncation removes.
+/// The maximum number of bytes that a truncation removes, not counting the zeros at the end of the
+/// file.
 const TAIL_BYTES_MAX: u64 = 64 << 10;
 /// The maximum directory depth to search.
 const DEPTH_MAX: usize = 8;
@@ -29,7 +30,8 @@ pub enum CorruptionKind {
 pub struct FileCorruption {
     /// The corrupted file.
     pub path: PathBuf,
-    /// The offset of the flipped bit's byte or of the truncation, or 0 for a deletion.
+    /// The offset of the byte in which a bit was flipped, or the offset at which the file was
+    /// truncated. It is 0 for a deletion.
     pub offset: u64,
     kind: CorruptionKind,
     saved: Vec<u8>,
@@ -66,7 +68,8 @@ fn collect(
 }
 
 impl FileCorruption {
-    /// Corrupts a file at a random offset, ignoring any trailing zeros.
+    /// Corrupts a file at a random offset. The offset is never within the zeros at the end of the
+    /// file.
     ///
     /// # Errors
     /// If the file cannot be read or written, or contains only zeros.

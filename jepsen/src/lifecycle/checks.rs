@@ -10,11 +10,15 @@ use crate::cluster::time::sleep;
 
 /// `synod health` must respond within this time, even during a partition.
 const HEALTH_LATENCY_MAX: Duration = Duration::from_secs(1);
-/// Long enough for CPU time, which is counted in 10 ms units, to be accurate.
+/// How long idle CPU use is measured. CPU time is counted in units of 10 ms, so an accurate result
+/// needs a long measurement.
 const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(20);
 
-/// Checks that, on both sides of the partition, `synod health` reports `node` as unreachable within
-/// a second and `synod shard explain` reports the effect on a shard.
+/// Checks that the CLI reports that `node` is isolated, both when it asks `node` itself and when it
+/// asks another node.
+///
+/// `synod health` must report `node` as unreachable within a second, and `synod shard explain` must
+/// report the effect on a shard.
 pub(super) fn check_partition_reported(cluster: &LocalCluster, node: u64) -> Result<(), String> {
     let other = cluster
         .node_ids()
@@ -46,8 +50,8 @@ pub(super) fn check_partition_reported(cluster: &LocalCluster, node: u64) -> Res
     Ok(())
 }
 
-/// Waits until `node` has applied everything that any other node had applied at the time of the
-/// call, in the groups that are assigned to it.
+/// Waits until `node` has caught up in the groups that are assigned to it: it must have applied
+/// everything that any other node had applied at the time of the call.
 pub(super) fn wait_until_caught_up(cluster: &LocalCluster, node: u64) -> Result<(), String> {
     let mut targets = Vec::new();
     for other in cluster.node_ids().into_iter().filter(|other| *other != node) {
@@ -68,9 +72,11 @@ pub(super) fn stored_groups(cluster: &LocalCluster, node: u64) -> Result<Vec<u64
     Ok(applied.filter(|(_, index)| *index > 0).map(|(group, _)| group).collect())
 }
 
-/// Checks that a node that has restarted and caught up needed no snapshot for the groups that it had
-/// `stored` before. Any other group accounts for one snapshot: growing shards are rebalanced at any
-/// time.
+/// Checks that a restarted node caught up from the log, without receiving a snapshot, in the groups
+/// listed in `stored`. These are the groups that it held before the restart.
+///
+/// Shards may be rebalanced at any time as they grow, so the node may have gained groups since
+/// then. One snapshot is allowed for each such group.
 pub(super) fn check_caught_up_from_log(
     cluster: &LocalCluster,
     node: u64,

@@ -35,7 +35,7 @@ struct NodePlan {
 }
 
 impl NodePlan {
-    /// Returns the client, peer and operations addresses of the node that is created as `number`,
+    /// Returns the client, peer and operations addresses of the `number`-th node to be created,
     /// counted from 1.
     fn addresses(&self, number: u8) -> [SocketAddr; 3] {
         let first = self.port_base + u16::from(number - 1) * PORTS_PER_NODE;
@@ -61,7 +61,7 @@ pub(super) struct LocalCluster {
     /// All nodes that were ever created. A replacement is a new node.
     cluster: Cluster,
     plan: NodePlan,
-    /// The number of each current node, by id.
+    /// Maps the id of each current node to its number, which counts the nodes in order of creation.
     numbers: BTreeMap<u64, u8>,
 }
 
@@ -76,8 +76,8 @@ impl LocalCluster {
         let home = Home::create(synod, &dir, Polling::MEASUREMENT)?;
         let shards =
             if args.only == Some(LifecycleMode::Idle) { IDLE_SHARDS } else { INITIAL_SHARDS };
-        // With partitions, one node may be isolated while another is down, so tolerate two
-        // failures.
+        // With partitions, one node may be isolated while another is down. Use five replicas in
+        // that case, so that a shard tolerates two failures.
         let replication = if network.is_some() { 5 } else { 3 };
         let config = format!(
             "[runtime]\nconnection_threads = 1\nraft_threads = 1\n[faults]\nenabled = false\n\
@@ -89,7 +89,8 @@ impl LocalCluster {
             .inspect_err(|_| drop(fs::remove_dir_all(&dir)))?;
         let token = cluster.join_token.clone();
         let mut this = Self { cluster, plan, numbers: BTreeMap::from([(1, 1)]) };
-        // The operator keeps the first CA certificate when the CA is rotated.
+        // Copy the CA certificate, so that admin commands keep using the original certificate after
+        // the cluster's CA has been rotated.
         let ca = std::mem::replace(&mut this.cluster.ca, dir.join("ca.pem"));
         fs::copy(ca, &this.cluster.ca)
             .map_err(|e| format!("cannot copy the CA certificate: {e}"))?;

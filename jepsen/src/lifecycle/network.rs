@@ -21,7 +21,7 @@ pub(super) struct LifecycleNetwork {
 }
 
 impl LifecycleNetwork {
-    /// Needs root.
+    /// Creates the namespaces, which requires root.
     pub(super) fn create(synod: &Path) -> Result<Self, String> {
         let plan = ClusterPlan {
             nodes: TOTAL_NODES,

@@ -83,8 +83,8 @@ impl<T: FnMut(StepResult)> StepRunner<'_, T> {
         })
     }
 
-    /// Runs `action` and reports the latencies of the messages due during it, next to those of the
-    /// baseline before it.
+    /// Runs `action` and reports the latencies of the messages that were scheduled while it ran,
+    /// together with the latencies of the baseline period before it.
     fn measure_now(
         &mut self,
         name: impl Into<String>,
@@ -161,7 +161,8 @@ pub(super) fn run(
         cluster.wait_for_rebalance()
     })?;
     replace(cluster, &mut runner, 3, StepKind::Change)?;
-    // Decommission later: four nodes would lose their quorum with one isolated and another down.
+    // Decommissioning leaves four nodes, which lose their quorum if one is isolated while another
+    // is down. With partitions, this step therefore runs last instead of here.
     if !args.partitions {
         decommission(cluster, &mut runner)?;
     }
@@ -271,7 +272,8 @@ fn replace<T: FnMut(StepResult)>(
     node: u64,
     kind: StepKind,
 ) -> Result<(), String> {
-    // The kill is measured separately. The replacement's baseline is the time after it.
+    // The kill is measured as a step of its own. The baseline latency for the replacement step is
+    // measured after the kill.
     let name = format!("destroy node {node} and its disk");
     runner.measure_now(name, StepKind::Kill, || {
         cluster.destroy(node);
@@ -301,7 +303,8 @@ fn rolling_restart<T: FnMut(StepResult)>(
             wait_until_reachable(cluster, node)?;
             cluster.admin(&["node", "undrain", &node.to_string()])?;
             cluster.wait_for_rebalance()?;
-            // The next node's clients will fail over to the others, so these must be up to date.
+            // When the next node is restarted, its clients fail over to the other nodes, so those
+            // must have caught up.
             all.iter().try_for_each(|node| checks::wait_until_caught_up(cluster, *node))?;
             checks::check_caught_up_from_log(cluster, node, &stored)?;
         }

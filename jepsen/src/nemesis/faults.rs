@@ -29,25 +29,25 @@ use super::{FaultScope, SkippedFault};
 
 /// A restarted node must be live within this time.
 const RESTART_LIVE_TIMEOUT: Duration = Duration::from_secs(45);
-/// How long to wait for a restarted node to be ready. Another fault may cut it off from the
-/// leaders, in which case liveness is enough.
+/// How long to wait for a restarted node to be ready. Another fault may cut the node off from the
+/// leaders. In that case it is enough that the node passes its liveness check.
 const RESTART_READY_TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The nodes that a fault targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
-    /// One of the victims.
+    /// One of the victims, which are the nodes that the schedule allows to fail in this period.
     One,
     /// All victims.
     Minority,
-    /// The node that leads the most groups, which is the first victim.
+    /// The node that leads the most groups. The runner puts that node first in the list of victims.
     Leader,
-    /// A random smallest majority of all nodes.
+    /// A random set of nodes that is just large enough to be a majority of the cluster.
     Majority,
     /// Every node.
     All,
-    /// All nodes of the zone that has the most.
+    /// All nodes of the zone with the most nodes.
     Zone,
 }
 

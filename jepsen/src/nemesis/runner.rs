@@ -10,8 +10,8 @@ use crate::rng::SeededRng;
 use super::schedule::{Schedule, ScheduleAction, ScheduleMode, ScheduleOptions, Victims};
 use super::{Fault, FaultScope};
 
-/// How long to wait for a fault to take effect before the schedule continues. It is verified again
-/// before healing.
+/// How long to wait for a fault to take effect before the schedule continues. The runner checks for
+/// the effect again before it heals the fault.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time allowed for all nodes to be ready between periods. A timeout is reported as an event.
@@ -119,7 +119,8 @@ impl Nemesis {
             }
             let before = now_ns();
             self.execute(action, cluster, on_event)?;
-            // A slow step delays all later steps, so that no period is cut short.
+            // If this step was slow, postpone all later steps by the extra time, so that no period
+            // is cut short.
             delay += Duration::from_nanos(now_ns() - before).saturating_sub(VERIFY_TIMEOUT);
         }
         self.heal_all(cluster, on_event)
@@ -237,8 +238,11 @@ impl Nemesis {
     }
 }
 
-/// The victims of the current period. The leader is resolved only once: after the first fault
-/// another node leads, and targeting that one too would take down two of three nodes.
+/// The victims of the current period: the nodes that its faults may take down.
+///
+/// If the faults target the leader, the leader is looked up only once per period. The first fault
+/// makes another node the leader. If the second fault targeted that new leader, two of three nodes
+/// would be down.
 #[derive(Debug, Default)]
 struct PeriodVictims(Option<Vec<u8>>);
 

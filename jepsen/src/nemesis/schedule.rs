@@ -1,8 +1,9 @@
 //! Generates fault schedules as a pure function of the seed and the options.
 //!
-//! If the quorum must be preserved, all faults of a period that can take nodes down share the same
-//! victims, too few to be a majority of any shard's replicas. Faults that affect more nodes are
-//! excluded.
+//! A schedule is divided into periods, each with its own choice of faults. If the quorum must be
+//! preserved, all faults of a period may take down only the same set of nodes, the period's
+//! victims. The victims are too few to be a majority of any shard's replicas, and faults that
+//! affect more nodes are excluded.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use crate::rng::SeededRng;
 pub enum ScheduleMode {
     /// One random fault per period.
     Single,
-    /// One fault per period, round-robin. Each seed continues where the previous seed ended.
+    /// One fault per period, taken round-robin from the list of faults. A run starts at the
+    /// position in the list where the run with the previous seed stopped.
     Each,
     /// Two random faults at once.
     Pair,
@@ -155,7 +157,8 @@ struct ScheduleBuilder<'a> {
     specs: &'a [FaultSpec],
     options: &'a ScheduleOptions,
     mode: ScheduleMode,
-    /// The number of the current period, counted across consecutive seeds.
+    /// The number of the current period. The count does not start at 0 in each run, but continues
+    /// from the run with the previous seed.
     period_number: u64,
     steps: Vec<(Duration, ScheduleAction)>,
 }
@@ -183,8 +186,8 @@ impl ScheduleBuilder<'_> {
         let period = self.options.period;
         let mut heals = Vec::new();
         for (position, fault) in chosen.iter().enumerate() {
-            // A swizzle staggers its faults over the first half of the period. Other modes install
-            // them at the start.
+            // In `Swizzle` mode, the faults are installed one after another over the first half of
+            // the period. Other modes install them all at the start.
             let nth = u32::try_from(position).unwrap_or(0);
             let delay =
                 if self.mode == ScheduleMode::Swizzle { period * nth / 6 } else { Duration::ZERO };
@@ -196,8 +199,8 @@ impl ScheduleBuilder<'_> {
         self.add_heals(start, heals);
     }
 
-    /// Heals the faults at two thirds of the period. A swizzle staggers them in random order over
-    /// the second half.
+    /// Heals the faults two thirds of the way through the period. In `Swizzle` mode, they are
+    /// instead healed one after another, in random order, over the second half.
     fn add_heals(&mut self, start: Duration, mut faults: Vec<usize>) {
         let period = self.options.period;
         let mut at = start + period * 2 / 3;
@@ -249,8 +252,10 @@ impl ScheduleBuilder<'_> {
         chosen
     }
 
-    /// Chooses a random minority of the nodes, but at least one node. If the quorum must be
-    /// preserved, they are also a minority of a shard that has a replica on each of them.
+    /// Chooses a random minority of the nodes, but at least one node.
+    ///
+    /// If the quorum must be preserved, the victims are so few that a shard keeps its majority even
+    /// if it has a replica on each of them.
     fn choose_victims(&mut self, chosen: &[usize]) -> Victims {
         let ScheduleOptions { nodes, replication, keep_quorum, .. } = *self.options;
         let group_size = if keep_quorum { nodes.min(replication) } else { nodes };

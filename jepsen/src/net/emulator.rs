@@ -156,7 +156,8 @@ impl Drop for LinkEmulator {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // If the thread panicked, its frames are lost either way.
+            // Ignore a panic of the forwarding thread. The frames that it had queued are lost
+            // whether or not it panicked.
             let _ = thread.join();
         }
     }

@@ -1,16 +1,17 @@
 //! A host's firewall: an nftables table in its namespace, with counters that show whether a fault
 //! took effect.
 //!
-//! Partitions, one-way or symmetric, are sets of source addresses, so updating a set changes the
-//! partition atomically. Dropping by source breaks TCP in both directions. To break only the
-//! connections that others open, block a port.
+//! A partition, one-way or symmetric, is stored as a set of source addresses, so updating the set
+//! changes the partition atomically. Dropping packets by source address breaks TCP in both
+//! directions. To break only the connections that other hosts open to this one, block a port
+//! instead.
 
 use crate::cluster::{HarnessError, Host};
 
 use super::namespace::Namespace;
 
-/// The table of each host. Loopback traffic, which includes the harness's status requests, is
-/// always accepted.
+/// The nftables table that is installed on each host. It always accepts loopback traffic, which
+/// includes the harness's status requests.
 const TABLE: &str = "
 table inet jepsen {
   set cut { type ipv4_addr; }
@@ -139,9 +140,11 @@ impl Firewall<'_> {
         self.namespace.nft(&script).map(drop)
     }
 
-    /// Rewrites the source address of UDP datagrams to `port` from `own` to `other`, and translates
-    /// replies back. This simulates NAT rebinding or a phone that changes networks. `None` turns it
-    /// off.
+    /// Changes the source address of outgoing UDP datagrams from `own` to `other`, if their
+    /// destination port is `port`. The address in replies is translated back.
+    ///
+    /// This simulates NAT rebinding or a phone that changes networks. If `other` is `None`, the
+    /// rewriting is turned off.
     ///
     /// # Errors
     /// If the rules cannot be changed.

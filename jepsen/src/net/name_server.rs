@@ -1,6 +1,7 @@
-//! The name servers of a cluster whose nodes find each other by name. They can be silenced.
+//! DNS servers for a test cluster whose nodes find each other by name. A fault can make them stop
+//! responding.
 //!
-//! Each node has two on its own loopback interface, which answer for `nN.jepsen.test` only.
+//! Each node has two servers on its own loopback interface, which answer for `nN.jepsen.test` only.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -11,9 +12,9 @@ use std::time::Duration;
 use super::namespace::Namespace;
 use crate::cluster::{ErrorContext as _, HarnessError, Host};
 
-/// In the order in which a node asks them.
+/// The addresses of a node's two name servers, in the order in which the node asks them.
 const ADDRESSES: [Ipv4Addr; 2] = [Ipv4Addr::new(127, 0, 0, 53), Ipv4Addr::new(127, 0, 0, 54)];
-/// How soon a server's thread ends after the servers are dropped.
+/// How often a server's thread checks whether the servers have been dropped, in which case it ends.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The length of a message's header (RFC 1035, section 4.1.1).
 const HEADER_BYTES: usize = 12;
@@ -79,7 +80,7 @@ fn run_server(socket: &UdpSocket, rank: usize, behaviour: &Weak<Behaviour>) {
                 behaviour.ignored_queries.fetch_add(1, Ordering::Relaxed);
             }
             Ok((length, client)) => {
-                // A lost answer is repeated on request.
+                // A send error is ignored. If the answer is lost, the client asks again.
                 let _ = answer(&buffer[..length]).map(|answer| socket.send_to(&answer, client));
             }
             Err(error)
@@ -89,7 +90,7 @@ fn run_server(socket: &UdpSocket, rank: usize, behaviour: &Weak<Behaviour>) {
     }
 }
 
-/// Answers a query for a node's IPv4 address, and any other with no records.
+/// Answers a query for a node's IPv4 address. Any other query gets a response with no records.
 fn answer(query: &[u8]) -> Option<Vec<u8>> {
     let name_bytes = query.get(HEADER_BYTES..)?.iter().position(|byte| *byte == 0)? + 1;
     let question = query.get(HEADER_BYTES..HEADER_BYTES + name_bytes + 4)?;
@@ -101,7 +102,8 @@ fn answer(query: &[u8]) -> Option<Vec<u8>> {
     let header = [0x81, 0x80, 0, 1, 0, u8::from(address.is_some()), 0, 0, 0, 0];
     let mut response = [&query[..2], &header, question].concat();
     if let Some(address) = address {
-        // The question's name, type A, class IN, no time to live, and four bytes.
+        // The answer record: a pointer to the name in the question, type A, class IN, a time to
+        // live of 0, and a data length of four bytes.
         response.extend([0xC0, HEADER_BYTES as u8, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
         response.extend(address.octets());
     }

@@ -1,8 +1,9 @@
 //! Creates, enters and removes named network namespaces.
 //!
-//! Mounts stay shared, so that unmounting a disk takes effect for all processes. For this reason
-//! `ip -n` and `tc -n` are avoided: they hold a copy of all mounts while they run, and a disk whose
-//! power is cut meanwhile would still be shut down when remounted.
+//! All processes must share the same mounts, so that unmounting a disk takes effect for all of
+//! them. This module therefore avoids `ip -n` and `tc -n`, which hold a copy of all mounts while
+//! they run. If the harness cut a disk's power during that time, the copy would keep the file
+//! system in use, and it would still be shut down when the disk is mounted again.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -18,7 +18,7 @@ const TUNSETIFF: libc::c_ulong = 0x4004_54ca;
 const TAP_FLAGS: u16 = 0x0002 | 0x1000;
 /// The maximum length of an interface name, including the terminating NUL.
 const NAME_BYTES: usize = 16;
-/// Larger than any frame on a link without offloading.
+/// The size of the buffer for one frame. It is larger than any frame on a link without offloading.
 pub(super) const FRAME_BYTES_MAX: usize = 2048;
 
 /// The part of `struct ifreq` that is used here, padded to its full size.
@@ -58,7 +58,8 @@ impl Tap {
 
     /// Reads the next frame without blocking and returns its length, or `None` if there is none.
     pub(super) fn read(&self, buffer: &mut [u8; FRAME_BYTES_MAX]) -> Option<usize> {
-        // An interface that is going down returns an error, which also means no frame.
+        // Reading from an interface that is going down returns an error. Treat that as if no frame
+        // were available.
         read(&self.0, &mut buffer[..]).ok().filter(|length| *length > 0)
     }
 

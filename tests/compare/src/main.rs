@@ -1,8 +1,9 @@
 //! Compares Synod with etcd, NATS and ejabberd on one machine.
 //!
-//! Each system implements [`System`], and [`workloads`] runs the same work against all of them.
-//! Systems alternate, each on new data, and the table has the medians of the rounds. Run it with
-//! `cargo xtask compare`; `docs/performance.md` explains the rows.
+//! Each system implements [`System`], and [`workloads`] runs the same work against all of them. In
+//! each round the systems take turns, each starting with a new data directory. The resulting table
+//! shows the medians over all rounds. Run it with `cargo xtask compare`; `docs/performance.md`
+//! explains the rows.
 
 mod servers;
 mod systems;
@@ -28,7 +29,7 @@ struct Arguments {
     /// The systems to measure.
     #[arg(value_enum, default_values = ["etcd", "nats", "ejabberd", "synod"])]
     systems: Vec<Name>,
-    /// Measure this `synod` binary instead of that of `cargo xtask pgo`.
+    /// Measure this `synod` binary instead of the one that `cargo xtask pgo` builds.
     #[arg(long)]
     binary: Option<PathBuf>,
     /// How often each system is measured.
@@ -114,7 +115,7 @@ fn medians(rounds: &[Vec<Measurement>]) -> Vec<Measurement> {
 }
 
 /// Formats one column per system, with the best of each row in bold. The last column is Synod's
-/// lead over the best other system, so a figure below 1 is a loss.
+/// lead over the best other system as a ratio, so a value below 1 means that Synod is worse.
 fn table(names: &[Name], columns: &[Vec<Measurement>]) -> String {
     let synod = names.iter().position(|name| *name == Name::Synod).filter(|_| names.len() > 1);
     let titles =

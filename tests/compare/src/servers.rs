@@ -17,7 +17,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
 const LOG: &str = "servers.log";
 
-/// Dropping it kills the processes and deletes their data.
+/// The running server processes of one system. Dropping this value kills them and deletes their
+/// data.
 pub struct Servers {
     children: Vec<Child>,
     directory: TempDir,
@@ -26,7 +27,7 @@ pub struct Servers {
 impl Servers {
     /// Creates the directory under `TMPDIR`, which must be on the disk that is to be measured.
     pub fn new() -> Result<Self> {
-        // PostgreSQL may run as another user.
+        // Let other users enter the directory, because PostgreSQL may run as another user.
         let mode = Permissions::from_mode(0o711);
         let directory = tempfile::Builder::new().prefix("compare").permissions(mode).tempdir()?;
         let is_in_memory = rustix::fs::statfs(directory.path())?.f_type == TMPFS_MAGIC;
@@ -53,7 +54,8 @@ impl Servers {
     /// Writes a self-signed certificate for 127.0.0.1 and its key, and returns their paths.
     pub fn write_certificate(&self) -> Result<(PathBuf, PathBuf)> {
         let mut params = rcgen::CertificateParams::new(["localhost".into(), "127.0.0.1".into()])?;
-        // ejabberd cannot set a timer for the default, which is centuries away.
+        // Expire in a day. The default expiry is centuries away, and ejabberd cannot set a timer
+        // that far ahead.
         params.not_after = (SystemTime::now() + Duration::from_secs(86_400)).into();
         let key = rcgen::KeyPair::generate()?;
         let certificate = self.write("cert.pem", &params.self_signed(&key)?.pem())?;
@@ -119,7 +121,8 @@ impl Drop for Servers {
             let _ = kill_process(pid, Signal::KILL);
         }
         self.children.iter_mut().for_each(|child| drop(child.wait()));
-        // Only children can be waited for. Their own children keep their ports until they have died too.
+        // Only direct children can be waited for. Their descendants keep their ports open until
+        // they have exited too, so poll until the ports are free.
         let killed = Instant::now();
         while check_ports_are_free().is_err() && killed.elapsed() < START_TIMEOUT {
             std::thread::sleep(Duration::from_millis(50));

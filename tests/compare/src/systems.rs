@@ -1,4 +1,5 @@
-//! What a system must offer to be compared, and its implementations.
+//! The traits that a system must implement to be compared, and their implementations for each
+//! system.
 
 mod ejabberd;
 mod etcd;
@@ -33,7 +34,7 @@ pub struct Conversation {
 }
 
 impl Conversation {
-    /// Returns the users who read: those that follow the sender.
+    /// Returns the user numbers of the readers, which directly follow the sender's number.
     pub fn readers(self) -> std::ops::RangeInclusive<usize> {
         self.sender + 1..=self.sender + self.readers
     }
@@ -68,7 +69,7 @@ pub trait Sender {
     /// Sends a message and waits for its acknowledgement. Returns its position in the history.
     async fn send(&mut self, text: &str) -> Result<u64>;
 
-    /// Lets later calls use the sender's direct conversation with `recipient`.
+    /// Switches this sender to its direct conversation with `recipient`, for all later calls.
     fn turn_to(&mut self, recipient: usize);
 
     /// Returns the texts of up to [`PAGE_MESSAGES`] that follow `position`.

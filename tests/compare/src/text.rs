@@ -1,5 +1,5 @@
-//! Message texts. Filler would flatter a system that compresses, so they consist of words with the
-//! frequencies of natural language (Zipf's law).
+//! Generates message texts. They consist of words with the frequencies of natural language (Zipf's
+//! law), because repetitive filler would favour a system that compresses.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -20,8 +20,8 @@ pub fn prepare() {
     LazyLock::force(&EPOCH);
 }
 
-/// Returns a text of `bytes` that starts with the time at which it is due. It has only digits,
-/// letters and spaces, so no protocol has to escape it.
+/// Returns a text of `bytes` bytes that starts with `due`, the time at which the message is
+/// scheduled to be sent. It has only digits, letters and spaces, so no protocol has to escape it.
 pub fn generate(bytes: usize, due: Instant) -> String {
     let mut text = due.duration_since(*EPOCH).as_micros().to_string();
     while text.len() < bytes {
@@ -34,7 +34,7 @@ pub fn generate(bytes: usize, due: Instant) -> String {
     text
 }
 
-/// Returns the time at which a generated text was due.
+/// Returns the scheduled send time that a generated text starts with.
 pub fn due(text: &str) -> anyhow::Result<Instant> {
     Ok(*EPOCH + Duration::from_micros(text.split(' ').next().unwrap_or(text).parse()?))
 }

@@ -1,5 +1,5 @@
-//! The work that every system does. A failed request, or a delivery or page that differs from
-//! what was sent, ends the comparison with an error.
+//! The workloads that run against every system. The comparison ends with an error if a request
+//! fails, or if a delivered message or a page of history differs from what was sent.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,8 @@ const GROUP_READERS: usize = 100;
 const HISTORY_MESSAGES: usize = 500;
 /// Where a client has many conversations, it sends this many messages to each in turn.
 const BURST_MESSAGES: usize = 4;
-/// The users with whom those conversations are. They are too many for one to be a bottleneck.
+/// The number of recipients in the workload with many conversations. It is large enough that no
+/// single recipient is a bottleneck.
 const RECIPIENTS: usize = 5000;
 const CONCURRENT_CONNECTS: usize = 8;
 /// Time for a new cluster to spread its leaders and finish starting.
@@ -36,7 +37,7 @@ pub struct Options {
     /// Size of a message's text.
     #[arg(long, default_value_t = 300, value_parser = value_parser!(u16).range(20..=60_000))]
     bytes: u16,
-    /// Clients in the workload with the most.
+    /// Number of clients in the workload that has the most clients.
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u16).range(1..=4000))]
     clients: u16,
     /// Conversations of each of those clients, in the workload with many conversations.
@@ -68,7 +69,7 @@ pub struct Measurement {
     pub value: f64,
 }
 
-/// Runs all workloads, each with new users.
+/// Runs all workloads. Each workload uses new users.
 pub async fn run(
     system: &impl System,
     servers: &Servers,
@@ -87,7 +88,8 @@ pub async fn run(
     let history = run.history().await.context("history")?;
     let few = run.closed_loop(FEW_CLIENTS, servers).await.context("few clients")?;
     let mut many = run.closed_loop(clients.into(), servers).await.context("many clients")?;
-    // A client at the leader saves a hop, so each node gets its turn.
+    // A client that is connected to the leader saves a network hop. So measure a single client on
+    // each of the three nodes, and average the results.
     run.duration /= 3;
     let mut one_ms = 0.0;
     for _ in 0..3 {
@@ -170,14 +172,17 @@ impl<S: System> Run<'_, S> {
         stream::iter(readers).buffered(CONCURRENT_CONNECTS).try_collect().await
     }
 
-    /// Each client writes to one conversation.
+    /// Runs a closed-loop workload in which each client writes to one conversation.
     async fn closed_loop(&mut self, clients: usize, servers: &Servers) -> Result<Sends> {
         let mut opened = self.open(clients, 1).await?;
         self.send_bursts(&mut opened, usize::MAX, |_, _| None, servers).await
     }
 
-    /// Each client has `each` conversations, and writes a few messages to one after the other. They all
-    /// get a first message beforehand, so that the measured time creates none.
+    /// Runs a workload in which each client has `each` conversations, and visits them in turn,
+    /// writing a few messages to each.
+    ///
+    /// Every conversation gets a first message beforehand, so that no conversation is created
+    /// during the measured time.
     async fn many_conversations(
         &mut self,
         clients: usize,
@@ -202,10 +207,11 @@ impl<S: System> Run<'_, S> {
         self.send_bursts(&mut opened, BURST_MESSAGES, recipient, servers).await
     }
 
-    /// Each client sends its next message once the last is acknowledged, and in the end reads its
-    /// newest page back. No reader is connected.
+    /// Lets each client send its next message as soon as the previous one is acknowledged. At the
+    /// end, each client reads back its newest page of history. No reader is connected.
     ///
-    /// Before every `burst` messages, a client turns to `recipient(client, turn)`, if there is one.
+    /// Before every `burst` messages, a client switches to its conversation with
+    /// `recipient(client, turn)`, if that returns a user.
     async fn send_bursts(
         &self,
         opened: &mut [(Conversation, S::Sender)],
@@ -239,14 +245,18 @@ impl<S: System> Run<'_, S> {
         let cpu_us = servers.cpu_time().saturating_sub(cpu_before).as_micros() as f64 / count;
         for ((_, sender), history) in opened.iter_mut().zip(&histories) {
             let after = history.texts.len().saturating_sub(PAGE_MESSAGES + 1);
-            // A system may answer from a replica that lags.
+            // Retry, because a system may answer from a replica that does not have the newest
+            // messages yet.
             retry(async || history.read_page(sender, after).await).await?;
         }
         Ok(Sends { rate, latencies_ms, cpu_us })
     }
 
-    /// Sends on a fixed schedule. Returns each message's time to its reader in milliseconds, counted
-    /// from when it was due, so that a stall also counts for the messages that it holds up.
+    /// Sends on a fixed schedule. Returns the time that each message took to reach its reader, in
+    /// milliseconds.
+    ///
+    /// The time is counted from when the message was due, so that a stall is also charged to the
+    /// messages that it delays.
     async fn paced_delivery(&mut self, rate: u32) -> Result<Vec<f64>> {
         let mut opened = self.open(PACED_PAIRS as usize, 1).await?;
         let mut readers = self.subscribe(&opened).await?;
@@ -257,7 +267,8 @@ impl<S: System> Run<'_, S> {
             let mut history = History::default();
             for turn in 0..each {
                 let due = started + gap * (turn * PACED_PAIRS + pair);
-                // Timers fire up to a millisecond late, which is no fault of the system.
+                // After a sleep, count from the actual wake-up. Timers fire up to a millisecond
+                // late, which is not the fault of the system being measured.
                 let due = if due > Instant::now() { wait_until(due).await } else { due };
                 history.send(sender, text::generate(self.bytes, due)).await?;
             }
@@ -279,7 +290,8 @@ impl<S: System> Run<'_, S> {
         Ok(latencies)
     }
 
-    /// Sends to a group, each message once all readers have the last. Returns deliveries per second.
+    /// Sends messages to a group, each one after all readers have received the previous one.
+    /// Returns deliveries per second.
     async fn fan_out(&mut self) -> Result<f64> {
         let mut opened = self.open(1, GROUP_READERS).await?;
         let mut readers = self.subscribe(&opened).await?;

@@ -70,7 +70,8 @@ fn json_seeds() -> Vec<Vec<u8>> {
     ])
 }
 
-/// Recipes for `targets::nesting`: each kind of layer once, very often, and between other layers.
+/// Returns inputs for `targets::nesting`. Each kind of layer gets three: one that uses it once, one
+/// that uses it very often, and one that puts it between other layers.
 fn nesting_seeds() -> Vec<Vec<u8>> {
     (0..5)
         .flat_map(|kind| [vec![1, kind, 1], vec![255, kind, 255], vec![110, kind, 1, 0, 120]])
@@ -137,8 +138,8 @@ fn journal_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// A block in the input format of `store::fuzzing::table_block`: the row `ab` with the value `xyz`,
-/// whose last byte is stored uncompressed, and a tombstone for `ac`.
+/// Returns a seed in the input format of `store::fuzzing::table_block`. The block has the row `ab`
+/// with the value `xyz`, whose last byte is stored uncompressed, and a tombstone for `ac`.
 fn table_block_seeds() -> Vec<Vec<u8>> {
     vec![b"\x11\x02\0\0\x01\0\x02\x01\x02ab\x01\x02\0\x01\x01\x02\0cxyz".to_vec()]
 }

@@ -10,7 +10,7 @@ const CONTEXT: &str = "synod";
 
 /// A cluster that its first node bootstrapped and the others joined.
 pub struct Cluster {
-    /// Runs the operator's commands.
+    /// The binary and directory with which the operator's commands are run.
     pub home: Home,
     /// The nodes, in the order of joining.
     pub nodes: Vec<TestNode>,
@@ -69,8 +69,8 @@ impl Cluster {
         self.home.path.join(format!("config/synod/contexts/{CONTEXT}.operator"))
     }
 
-    /// Returns `args`, followed by the options that run them as the operator on the nodes at
-    /// `addresses`.
+    /// Returns `args`, followed by the options that make the command run as the operator against
+    /// the nodes at `addresses`.
     pub fn operator_args(&self, args: &[&str], addresses: &[SocketAddr]) -> Vec<String> {
         let [ca, token] =
             [&self.ca, &self.operator_token_file()].map(|it| it.display().to_string());

@@ -1,4 +1,4 @@
-//! Runs the commands of a `synod` binary with their own contexts and temporary files.
+//! Runs commands of a `synod` binary in isolation, with their own CLI contexts and temporary files.
 
 use std::borrow::Borrow;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,7 @@
-//! The blocking requests of the launcher and of `tests/perf`, which do not link the server. Tests use
-//! `tests::RestClient`. With HTTP/1.0 a body is not chunked, and ends with the connection.
+//! A minimal blocking HTTP client for the launcher and for `tests/perf`, which do not link the
+//! server. Tests use `tests::RestClient` instead.
+//!
+//! It speaks HTTP/1.0, so a response body is never chunked, and ends when the connection closes.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

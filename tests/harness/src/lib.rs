@@ -1,9 +1,9 @@
 //! Launches local `synod` processes, and holds the helpers that the tests of several crates share.
 //!
-//! A [`Home`] runs the binary's commands apart from the user's own configuration. A [`TestNode`] is
-//! a configuration file and the process that runs it. A [`Cluster`] is formed from such nodes with
-//! the operator's commands. `cli/tests`, the lifecycle test of `jepsen` and `tests/perf` each add
-//! their own configuration and commands.
+//! A [`Home`] runs the binary's commands in isolation, so that they do not use the configuration of
+//! the person who runs the tests. A [`TestNode`] is a configuration file and the process that runs
+//! it. A [`Cluster`] is formed from such nodes with the operator's commands. `cli/tests`, the
+//! lifecycle test of `jepsen` and `tests/perf` each add their own configuration and commands.
 //!
 //! The tests of any crate may use this one, so by default it depends on no workspace crate but
 //! `chat`. The feature `load` adds clients that send in the background and check what was stored.

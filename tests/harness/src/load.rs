@@ -25,7 +25,8 @@ const PASSWORD: &str = "correct horse battery";
 pub const PAIRS: usize = 4;
 /// A sender's pause between two messages.
 const SEND_INTERVAL: Duration = Duration::from_millis(15);
-/// The pause while the test is not waiting for messages. The full rate would take half a core.
+/// A sender's pause between two messages while the test is not waiting for messages. It is longer
+/// because sending at the full rate would take half a core.
 const IDLE_SEND_INTERVAL: Duration = Duration::from_millis(75);
 /// The client's own send timeout plus a margin.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -87,7 +88,7 @@ pub enum Pace {
     },
 }
 
-/// What the senders and their owner share.
+/// The state that the sender tasks share with the `BackgroundLoad` that owns them.
 #[derive(Default)]
 struct LoadState {
     is_stopped: bool,
@@ -95,13 +96,14 @@ struct LoadState {
     acked: Vec<(Duration, Instant)>,
     /// The number of acknowledgements that the test is waiting for.
     target: usize,
-    /// The due time and pair of each message that is scheduled next or in flight.
+    /// For each message that is in flight or is next to be sent: the time at which it is due, and
+    /// the number of its pair of sender and receiver.
     pending: BTreeSet<(Instant, usize)>,
     failed: Vec<FailedSend>,
 }
 
-/// A text that may or may not be stored. The client retries by itself until its send timeout, so
-/// any such send fails a test.
+/// The text and error of a failed send. The message may or may not be stored. The client already
+/// retries until its send timeout, so any such failure fails the test.
 pub type FailedSend = (String, SendError);
 
 /// Senders that run on a runtime of their own.
@@ -307,8 +309,9 @@ pub async fn read_history(
     }
 }
 
-/// Reads every conversation from each of these nodes. Returns the number of messages read, and how
-/// each copy of a conversation differs from what was acknowledged.
+/// Reads every conversation from each of these nodes. Returns the number of messages read, and a
+/// description of each difference between a node's copy of a conversation and what was
+/// acknowledged.
 pub async fn compare_history(
     sent: &[SentMessages],
     failed: &[FailedSend],

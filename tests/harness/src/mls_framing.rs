@@ -1,23 +1,24 @@
-//! MLS messages (RFC 9420) with correct framing and no cryptography: a node accepts them, and a
-//! member finds them invalid.
+//! Builds MLS messages (RFC 9420) that have correct framing but no real cryptography. A node
+//! accepts them, but a member of the conversation would find them invalid.
 
 use chat::{ChangeNumber, ConversationId, Handshake};
 
 const VERSION: [u8; 2] = [0, 1];
 const CIPHERSUITE: [u8; 2] = [0, 1];
 
-/// Builds a well-formed handshake that ends `epoch` in the first MLS group of `conversation`.
-/// `label` replaces every signature and ciphertext.
+/// Builds a well-formed handshake that moves the first MLS group of `conversation` from `epoch` to
+/// the next epoch. The bytes of `label` stand in for every signature and ciphertext.
 pub fn handshake(conversation: ConversationId, epoch: u64, change: u64, label: &[u8]) -> Handshake {
     let group_id = vector(conversation.as_bytes());
     let label = vector(label);
     let empty = [0];
     let first_leaf = [0; 4];
-    // FramedContent from a member with a Commit without proposals or path; then the signature, the
-    // confirmation tag and the membership tag.
+    // Build a `FramedContent` whose sender is a member, and whose `Commit` has no proposals and no
+    // path. It is followed by the signature, the confirmation tag and the membership tag.
     let content = [&group_id[..], &epoch.to_be_bytes(), &[1], &first_leaf, &empty, &[3, 0, 0]];
     let commit = message(1, &[&content.concat(), &label, &empty, &empty]);
-    // GroupContext with empty hashes and no extensions; an empty ratchet_tree and external_pub.
+    // Build a `GroupContext` with empty hashes and no extensions. The group info's own extensions
+    // are an empty `ratchet_tree` and an empty `external_pub`.
     let context = [&VERSION[..], &CIPHERSUITE, &group_id, &(epoch + 1).to_be_bytes(), &[0; 3]];
     let extensions = vector(&[0, 2, 1, 0, 0, 4, 1, 0]);
     Handshake {

@@ -54,8 +54,11 @@ pub enum Release {
 }
 
 impl TestNode {
-    /// Writes a configuration with the client, peer and operations addresses and then `config`,
-    /// which may continue the `[listen]` section. Each node of a home needs its own `number`.
+    /// Writes a configuration file that has the client, peer and operations addresses, followed by
+    /// the text `config`.
+    ///
+    /// `config` may start with more keys of the `[listen]` section. Each node of a home needs its
+    /// own `number`.
     pub fn new(home: &Home, number: usize, addresses: [SocketAddr; 3], config: &str) -> TestNode {
         let dir = home.path.join(format!("site-{number}"));
         fs::create_dir_all(&dir).expect("a directory");
@@ -95,8 +98,10 @@ impl TestNode {
         TestNode::new(home, number, [free(), free(), free()], &config)
     }
 
-    /// Prepares a node on the shipped defaults. Its configuration has only open registration,
-    /// addresses and then `extra_config`, which may continue the `[listen]` section.
+    /// Prepares a node that uses the shipped default settings.
+    ///
+    /// Its configuration file only turns on open registration and sets the addresses.
+    /// `extra_config` is appended, and may start with more keys of the `[listen]` section.
     pub fn with_defaults(home: &Home, number: usize, extra_config: &str) -> TestNode {
         let node = TestNode::new(home, number, [free(), free(), free()], extra_config);
         let listen = "[cluster]\nopen_registration = true\n[listen]";
@@ -104,7 +109,8 @@ impl TestNode {
         node
     }
 
-    /// Leaves registration at its default in the cluster that this node bootstraps.
+    /// Removes `open_registration` from the configuration, so that the cluster that this node
+    /// bootstraps uses the default registration setting.
     pub fn with_default_registration(self) -> TestNode {
         self.edit_config(|text| text.replace("open_registration = true\n", ""));
         self
@@ -202,8 +208,8 @@ impl TestNode {
         String::from_utf8_lossy(&log[self.log_start..]).into_owned()
     }
 
-    /// Prints the last lines of the log, if there is one. The node's directory is deleted with the
-    /// test, so this is all that explains a failure on another machine.
+    /// Prints the last lines of the log, if there is one. The node's directory is deleted when the
+    /// test ends, so this output is the only way to diagnose a failure on another machine.
     #[allow(clippy::print_stderr, reason = "the test runner shows it with the failure")]
     fn print_log_end(&self) {
         const LINES: usize = 25;

@@ -8,8 +8,8 @@ use std::process::Command;
 
 use crate::skip::report_skipped;
 
-/// Large enough for a lightly used node, small enough to fill quickly. About 230 MiB are usable, of
-/// which a node reserves half.
+/// The size of the disk image: large enough for a lightly used node, and small enough to fill
+/// quickly. About 230 MiB are usable, of which a node reserves half.
 const IMAGE_BYTES: u64 = 256 << 20;
 
 /// A mounted loop-device file system, unmounted on drop.
@@ -39,7 +39,8 @@ impl SmallDisk {
             "mount",
             &[&mount_options[..], &[image.as_os_str(), mount_point.as_os_str()]].concat(),
         )?;
-        // A data directory must not contain what mkfs leaves behind.
+        // Remove the `lost+found` directory that mkfs creates, because a node's data directory must
+        // not contain it.
         std::fs::remove_dir(mount_point.join("lost+found")).map_err(describe)?;
         Ok(Self { mount_point: mount_point.to_owned() })
     }

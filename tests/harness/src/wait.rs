@@ -17,16 +17,18 @@ pub struct Polling {
 }
 
 impl Polling {
-    /// For tests. Many conditions start a process, so a long wait polls rarely.
+    /// The polling settings for tests. Many conditions start a process on each check, so a long
+    /// wait polls rarely.
     pub const TEST: Self = Self { timeout: TEST_TIMEOUT, interval_max: Duration::from_millis(500) };
-    /// For runs that store gigabytes and measure how long they waited.
+    /// The polling settings for measurement runs, which store gigabytes and report how long they
+    /// waited.
     pub const MEASUREMENT: Self =
         Self { timeout: Duration::from_secs(300), interval_max: Duration::from_millis(100) };
 
     /// Polls `condition` until it is true, retrying on errors.
     ///
     /// # Errors
-    /// After the timeout, `what` and the last error.
+    /// After the timeout, returns a message with `what` and the last error.
     pub fn until(
         self,
         what: &str,

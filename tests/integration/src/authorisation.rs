@@ -1,5 +1,8 @@
-//! The callers, rules and fixture of the authorisation matrix. Its rows are in `tests/authorisation`
-//! and, if they need TLS, in `tests/processes/authorisation`.
+//! The callers, rules and fixture of the authorisation matrix, a test that checks each request
+//! against each kind of caller.
+//!
+//! The requests (the rows of the matrix) are in `tests/authorisation` and, if they need TLS, in
+//! `tests/processes/authorisation`.
 
 mod callers;
 pub mod forged;

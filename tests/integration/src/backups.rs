@@ -28,7 +28,8 @@ pub async fn start_backup(cluster: &Cluster, node: u64) -> String {
 /// Waits for a backup, which must succeed. Returns its entry in the node's list of backups.
 pub async fn wait_for_backup(cluster: &Cluster, node: u64, id: &str) -> Value {
     let mut status = Value::Null;
-    // A backup is listed before the ones that it replaces are deleted, and ends only after that.
+    // Wait until the backup is no longer running, not just until it is listed. The node lists a new
+    // backup first, then deletes the backups that it replaces, and only then ends the run.
     wait_until("the backup ends", async || {
         status = backup_status(cluster, node).await;
         assert_eq!(status["failed"], Value::Null, "{status}");

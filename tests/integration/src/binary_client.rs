@@ -13,8 +13,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{ExternalClient, http, net, with_timeout};
 
-/// An open connection. A background task answers pings, and queues delivered messages apart from
-/// all other frames. The methods panic on timeout, or if the connection is closed.
+/// An open connection. A background task answers pings, and puts delivered messages in one queue
+/// and all other frames in another. The methods panic on timeout, or if the connection is closed.
 pub struct BinaryClient {
     sink: SplitSink<WebSocketStream<Box<dyn net::Stream>>, Message>,
     frames: UnboundedReceiver<ServerFrame>,
@@ -28,7 +28,8 @@ impl BinaryClient {
         Self::open(node, Some(&client.token)).await
     }
 
-    /// Like [`Self::connect`], with any token. Without one, the first frame must be `Hello`.
+    /// Like [`Self::connect`], but takes an arbitrary token. If `token` is `None`, the first frame
+    /// that the test sends must be `Hello`.
     pub async fn open(node: SocketAddr, token: Option<&str>) -> Self {
         let request = http::websocket_request(&format!("ws://{node}/chat?encoding=binary"), token);
         let stream = net::connect(node).await.expect("the node listens");

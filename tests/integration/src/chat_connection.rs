@@ -173,11 +173,11 @@ impl ChatConnection {
         response
     }
 
-    /// Like [`Self::send_ok`], during a fault that the test has caused: repeats the message after a
-    /// retryable error.
+    /// Like [`Self::send_ok`], but sends the message again after a retryable error. Use it during a
+    /// fault that the test has caused.
     ///
     /// # Panics
-    /// If the message is refused for good, or on timeout.
+    /// If the message is refused with an error that is not retryable, or on timeout.
     pub async fn send_retrying(&mut self, item: Value) -> Value {
         let attempts = async {
             loop {
@@ -202,8 +202,9 @@ impl ChatConnection {
         response["error"].clone()
     }
 
-    /// Confirms everything up to `message`, a received message or an acknowledgement, by sending
-    /// `receipt_field` as true.
+    /// Confirms all messages up to `message`, by sending an item in which the field named by
+    /// `receipt_field` is true. `message` is either a received message or the acknowledgement of a
+    /// sent one.
     ///
     /// # Panics
     /// If the connection is closed.
@@ -341,8 +342,8 @@ impl ChatConnection {
         self.wait_for_change(|item| item["changeId"] == id).await
     }
 
-    /// Waits for the first item of `changes`, a response or an event, that satisfies `predicate`.
-    /// Skips everything else.
+    /// Waits for the first item in a frame's `changes` list that satisfies `predicate`. The item
+    /// may be a response or an event. Skips everything else.
     ///
     /// # Panics
     /// On timeout.
@@ -490,7 +491,7 @@ impl Drop for ChatConnection {
     }
 }
 
-/// Awaits `future` for [`harness::TEST_TIMEOUT`], which only a hang should reach.
+/// Awaits `future` for at most [`harness::TEST_TIMEOUT`]. Only a hang should take that long.
 ///
 /// # Panics
 /// On timeout.
@@ -504,7 +505,8 @@ pub async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
 /// none.
 ///
 /// # Panics
-/// If it is the body of an HTTP error. A test that expects nothing must not pass on that.
+/// If `frame` is the body of an HTTP error. Treating an error as an empty list would let a test
+/// that expects no items pass by mistake.
 #[must_use]
 pub fn payload_items(frame: &Value) -> Vec<Value> {
     let is_problem = frame["type"].as_str().is_some_and(|it| it.starts_with("urn:synod:problem:"));

@@ -46,7 +46,8 @@ impl Backend {
         }
     }
 
-    /// Describes why the node has exited although the test did not stop it.
+    /// If the node has exited although the test did not stop it, returns a description of the
+    /// failure.
     fn failure(&mut self) -> Option<String> {
         match self {
             Self::Virtual(node) => node.failure(),
@@ -67,11 +68,11 @@ impl Backend {
     }
 }
 
-/// Nodes with the ids 1 to n: virtual ones in a [`cluster_test`](crate::cluster_test), and
-/// processes in any other test.
+/// A test cluster of nodes with the ids 1 to n. The nodes are virtual in a
+/// [`cluster_test`](crate::cluster_test), and are real processes in any other test.
 ///
-/// Every method panics if what it asks for fails. Dropping the cluster ends its nodes, and fails
-/// the test if one has exited by itself.
+/// Every method panics if its operation fails. Dropping the cluster ends its nodes, and fails the
+/// test if a node has exited by itself.
 pub struct Cluster {
     nodes: Vec<Backend>,
     addresses: Vec<NodeAddresses>,
@@ -79,7 +80,7 @@ pub struct Cluster {
     ca: TestCa,
     /// The token of [`Self::operator`].
     operator: OnceCell<String>,
-    // Last, so that it is removed after the nodes have ended.
+    // This field is declared last, so that the directory is removed after the nodes have ended.
     dir: TempDir,
 }
 
@@ -109,7 +110,7 @@ impl Cluster {
         Self::builder().start().await
     }
 
-    /// Begins a cluster with another size or other settings.
+    /// Returns a builder for a cluster with another size or other settings.
     pub fn builder() -> ClusterBuilder {
         ClusterBuilder::new()
     }
@@ -130,7 +131,7 @@ impl Cluster {
         self.dir.path().join(format!("site-{node}"))
     }
 
-    /// Returns the path at which a process stores the asset with this URI.
+    /// Returns the path at which a node that runs as a process stores the asset with this URI.
     #[must_use]
     pub fn asset_file(&self, node: u64, uri: &str) -> PathBuf {
         let id = asset_id(uri);
@@ -147,7 +148,7 @@ impl Cluster {
         self.node_ids().filter(has_copy).count()
     }
 
-    /// Returns the address of a node's client listener, which only a process has.
+    /// Returns the address of a node's client listener. Only nodes that run as processes have one.
     #[must_use]
     pub fn client_address(&self, node: u64) -> SocketAddr {
         self.node_addresses(node).client
@@ -229,7 +230,8 @@ impl Cluster {
         node::open_stopped_tables(data, None, &data.join("tables")).expect("the tables open")
     }
 
-    /// Returns a node's disks and rows, or `None` if it is a process.
+    /// Returns the virtual node, which gives access to its disks and table rows, or `None` if the
+    /// node runs as a process.
     #[must_use]
     pub fn virtual_node(&self, node: u64) -> Option<&VirtualNode> {
         match &self.nodes[index(node)] {
@@ -257,7 +259,8 @@ impl Cluster {
         }
     }
 
-    /// Runs another process with a node's config file, which must fail. Returns its error output.
+    /// Starts an extra process with a node's config file, asserts that the process fails, and
+    /// returns its error output.
     pub async fn refused_start(&self, node: u64) -> String {
         let command = self.home.command(&["start", "--config", self.process(node).config_path()]);
         let output = tokio::process::Command::from(command).kill_on_drop(true).output();
@@ -279,7 +282,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until a node is ready, knows a leader for every shard, and has every feature.
+    /// Waits until a node is ready, knows a leader for every shard, and has reached the highest
+    /// feature level.
     pub async fn wait_ready(&mut self, node: u64) {
         wait_until(&format!("node {node} is ready"), async || {
             self.assert_no_failure();
@@ -323,8 +327,8 @@ impl Cluster {
         }
     }
 
-    /// Partitions `node` from `others` in both directions; setting it on one side is enough. An
-    /// empty list heals the partition.
+    /// Partitions `node` from `others` in both directions, so there is no need to make the same
+    /// call for the other nodes. An empty list heals the partition.
     pub async fn partition(&self, node: u64, others: &[u64]) {
         self.operations_with_token(node, "/fault")
             .ok("POST /fault", json!({ "cut": others }))
@@ -337,13 +341,14 @@ impl Cluster {
         RestClient::new(self.plain_address(node))
     }
 
-    /// Returns a client for the open routes of a node's operations port.
+    /// Returns a client for those routes of a node's operations port that need no token.
     #[must_use]
     pub fn operations(&self, node: u64) -> RestClient {
         RestClient::new(self.operations_address(node))
     }
 
-    /// Like [`Self::operations`], with a token for the protected route `path` that lasts 10 s.
+    /// Like [`Self::operations`], but the client has a token for the protected route `path`. The
+    /// token is valid for 10 s.
     #[must_use]
     pub fn operations_with_token(&self, node: u64, path: &str) -> RestClient {
         let token = node::identity::request_token(&self.config(node), &TestClock, path);
@@ -375,7 +380,8 @@ impl Cluster {
         self.node_ids().find(|node| self.is_running(*node)).expect("a node is running")
     }
 
-    /// Creates an operator through a claim signed with a node's key, and returns the token.
+    /// Creates an operator account by claiming the cluster with a request that is signed with a
+    /// node's key. Returns the operator's token.
     pub async fn create_operator(&self, name: &str) -> String {
         let node = self.first_running();
         let signed =
@@ -388,8 +394,8 @@ impl Cluster {
         token
     }
 
-    /// Returns a client for the first running node as the operator `tester`, whom the first call
-    /// creates.
+    /// Returns a client for the first running node, authenticated as the operator `tester`. The
+    /// first call creates that operator.
     pub async fn operator(&self) -> RestClient {
         let token = self.operator.get_or_init(|| self.create_operator("tester")).await;
         self.api(self.first_running()).with_token(token)
@@ -406,8 +412,8 @@ impl Cluster {
         }
     }
 
-    /// Creates an API key with `scopes`, or with all scopes if there are none. Returns a client
-    /// for the first running node that sends it.
+    /// Creates an API key with `scopes`, or with all scopes if `scopes` is empty. Returns a client
+    /// that uses the key and sends its requests to the first running node.
     pub async fn create_api_key(&self, name: &str, scopes: &[&str]) -> RestClient {
         let operator = self.operator().await;
         let request = json!({ "name": name, "scopes": (!scopes.is_empty()).then_some(scopes) });

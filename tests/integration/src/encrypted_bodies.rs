@@ -1,4 +1,5 @@
-//! Bodies of encrypted messages: arbitrary bytes in MLS framing, which is all that a node checks.
+//! Builds bodies of encrypted messages for tests. They are arbitrary bytes in MLS framing, because
+//! a node checks only the framing.
 
 use bytes::Bytes;
 use chat::{ConversationId, Epoch, Handshake, MlsContent};
@@ -25,7 +26,7 @@ pub fn key_change_body(id: ConversationId, epoch: u64, change: u64, label: &str)
     handshake_body(epoch, mls_framing::handshake(id, epoch, change, label.as_bytes()))
 }
 
-/// Builds a body with any handshake, which claims to end `epoch`.
+/// Builds a message body that carries an arbitrary `handshake` and claims to end `epoch`.
 #[must_use]
 pub fn handshake_body(epoch: u64, handshake: Handshake) -> MessageBody {
     let sealed = chat::EncryptedPayload {

@@ -217,7 +217,7 @@ impl ExternalClient {
     }
 
     /// Opens a chat connection that claims to be `user`, with an arbitrary bearer token or none.
-    /// The node's response is left unread, as the first frame.
+    /// Does not read the node's response, so the test receives it as the first frame.
     ///
     /// # Panics
     /// If the WebSocket handshake is refused.

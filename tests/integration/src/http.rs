@@ -1,4 +1,4 @@
-//! HTTP on the wire, with one connection per request.
+//! A low-level HTTP client for tests, which opens one connection per request.
 //!
 //! HTTPS uses `reqwest`. Plain HTTP is written directly to the socket, because tests send paths
 //! that a URL parser would normalise (`/%2E%2E`), and need the response to an upload that the
@@ -114,7 +114,8 @@ fn join_chunks(mut chunks: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// Formats the head of `request`, a method and a path, with a body of `length` bytes.
+/// Formats the request line and the headers for a body of `length` bytes. `request` is a method and
+/// a path, such as `GET /v1/unread`.
 pub(crate) fn request_head(request: &str, headers: &[(&str, &str)], length: usize) -> String {
     let mut head = format!("{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
     for (name, value) in headers {

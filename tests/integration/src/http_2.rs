@@ -1,4 +1,5 @@
-//! HTTP/2 over TLS with third-party clients: requests (`reqwest`) and WebSockets (`h2`, RFC 8441).
+//! Test helpers that use HTTP/2 over TLS through third-party clients: `reqwest` for requests, and
+//! `h2` for WebSockets (RFC 8441).
 
 use std::net::SocketAddr;
 
@@ -36,7 +37,7 @@ impl ExternalClient {
         let url = format!("https://{address}{path}");
         let response = request_https(client, method, &url, |request| {
             let request = request.bearer_auth(&self.token);
-            // Streamed, so that the request has no `Content-Length`.
+            // The body is sent as a stream, so that the request has no `Content-Length`.
             let chunks = futures::stream::iter([std::io::Result::Ok(body.to_vec())]);
             if body.is_empty() { request } else { request.body(Body::wrap_stream(chunks)) }
         });

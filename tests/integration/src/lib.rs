@@ -1,9 +1,9 @@
 //! The cluster and the clients with which features are tested (`docs/testing.md`).
 //!
-//! A [`Cluster`] has two backends. In a [`cluster_test`], its nodes are tasks on a paused clock,
-//! with disks and a network in memory. In any other test they are processes of the real binary.
-//! [`RestClient`], [`ExternalClient`] and [`ChatConnection`] use only the public API, work with
-//! both backends, and repeat a request only if the test asks for it.
+//! A [`Cluster`] has two backends. In a test that is marked with [`cluster_test`], the nodes are
+//! async tasks on a paused clock, with disks and a network in memory. In any other test they are
+//! processes of the real binary. [`RestClient`], [`ExternalClient`] and [`ChatConnection`] use only
+//! the public API, work with both backends, and repeat a request only if the test asks for it.
 
 pub mod authorisation;
 pub mod backups;

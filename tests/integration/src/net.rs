@@ -17,7 +17,8 @@ use crate::time::is_virtual;
 
 /// How much a pipe holds before its writer blocks.
 const PIPE_BYTES: usize = 256 << 10;
-/// Connecting takes time, so that a loop of requests cannot keep the clock from advancing.
+/// The virtual time that connecting takes. Without this delay, a loop of requests could keep the
+/// virtual clock from advancing.
 const CONNECT_DELAY: Duration = Duration::from_millis(1);
 
 /// A TCP stream or a pipe.
@@ -82,7 +83,8 @@ pub async fn connect_from(source: Ipv4Addr, address: SocketAddr) -> io::Result<B
     Ok(Box::new(client))
 }
 
-/// Copies in both directions until the server is killed. As in TCP, each direction closes alone.
+/// Copies bytes in both directions until the server is killed. As in TCP, each direction is closed
+/// independently of the other.
 async fn relay(client: DuplexStream, server: DuplexStream, killed: CancellationToken) {
     let (mut from_client, mut to_client) = split(client);
     let (mut from_server, mut to_server) = split(server);
@@ -101,7 +103,7 @@ async fn relay(client: DuplexStream, server: DuplexStream, killed: CancellationT
     }
 }
 
-/// A port of the test that nodes can call with plain HTTP, such as a webhook's.
+/// A port on which the test accepts plain HTTP calls from nodes, for example to receive webhooks.
 pub struct Listener {
     /// Where it listens.
     pub address: SocketAddr,

@@ -1,11 +1,12 @@
-//! Chooses names that fall into a given shard.
+//! Chooses user and group names that hash to a slot of a given shard.
 
 use api_types::cluster::ShardInfo;
 
-/// Returns a name with this prefix for a user or a chat group in `shard`.
+/// Returns a name that starts with `prefix` and hashes to a slot of `shard`. It can be used for a
+/// user or a chat group.
 ///
 /// # Panics
-/// For the metadata group, which has no slots.
+/// If `shard` is the metadata group, which has no slots.
 #[must_use]
 pub fn name_in(shard: &ShardInfo, prefix: &str) -> String {
     let [start, end] = shard.slots.expect("the shard has slots");

@@ -15,10 +15,12 @@ use crate::{advance, expect_problem, net, with_timeout};
 /// The pause before a request is repeated.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Calls a plain HTTP port. A request is a method and a path, such as `GET /v1/unread`, and a null
-/// body is left out. Each request is sent once, unless the client is [`Self::retrying`].
+/// A client for a node's plain HTTP port.
 ///
-/// All methods but [`Self::try_send`] panic if the node does not respond.
+/// A request is given as a method and a path, such as `GET /v1/unread`. A null body is not sent.
+/// Each request is sent once, unless the client is [`Self::retrying`].
+///
+/// All methods except [`Self::try_send`] panic if the node does not respond.
 #[derive(Debug, Clone)]
 pub struct RestClient {
     /// The port that it calls.
@@ -62,14 +64,17 @@ impl RestClient {
         Self { source: Ipv4Addr::new(127, 0, 0, host), ..self.clone() }
     }
 
-    /// Returns a copy that repeats a request after a 503, a 504 or no response. For requests during
-    /// a fault that the test has caused. An earlier attempt may have taken effect.
+    /// Returns a copy that repeats a request after a 503, a 504 or no response.
+    ///
+    /// Use it for requests during a fault that the test has caused. When a request is repeated, an
+    /// earlier attempt may already have taken effect.
     #[must_use]
     pub fn retrying(&self) -> Self {
         Self { retries: true, ..self.clone() }
     }
 
-    /// Sends any headers and bytes, once. Returns `None` if there is no response.
+    /// Sends a request with arbitrary headers and body, without retrying. Returns `None` if there
+    /// is no response.
     pub async fn try_send(
         &self,
         request: &str,
@@ -81,8 +86,8 @@ impl RestClient {
         http::finish_request(stream, &[head.as_bytes(), body].concat()).await
     }
 
-    /// Sends only the head of a request whose body has `length` bytes. The test goes on with
-    /// [`http::read_status`] or [`http::finish_request`].
+    /// Sends only the request line and headers of a request whose body has `length` bytes. The test
+    /// can pass the returned stream to [`http::read_status`] or [`http::finish_request`].
     pub async fn send_head(
         &self,
         request: &str,
@@ -103,7 +108,7 @@ impl RestClient {
         http::request_head(request, &headers, length)
     }
 
-    /// Sends any headers and bytes.
+    /// Sends a request with arbitrary headers and body.
     pub async fn send(&self, request: &str, headers: &[(&str, &str)], body: &[u8]) -> HttpResponse {
         let deadline = tokio::time::Instant::now() + harness::TEST_TIMEOUT;
         loop {

@@ -25,16 +25,18 @@ const SEED_VARIABLE: &str = "SYNOD_TEST_SEED";
 const DEFAULT_SEED: u64 = 1;
 /// The wall-clock time at which a test in virtual time begins: 2027-01-01, in Unix milliseconds.
 const VIRTUAL_EPOCH_MS: u64 = 1_798_761_600_000;
-/// A test that has not ended after this time, virtual or real, hangs.
+/// A test that has not ended after this much virtual or real time is considered to hang.
 const TEST_DURATION_MAX: Duration = Duration::from_secs(3600);
-/// Unoptimised futures are large, and are built on the stack.
+/// The stack size of a test's thread. It is large because unoptimised futures are large, and are
+/// built on the stack.
 const STACK_BYTES: usize = 16 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 thread_local! {
     /// When the test on this thread began, if it runs in virtual time.
     static VIRTUAL_START: Cell<Option<Instant>> = const { Cell::new(None) };
-    /// A runtime swallows the panic of a task that nobody awaits.
+    /// Whether anything has panicked on this thread. The flag is needed because the runtime
+    /// swallows the panic of a task that nobody awaits.
     static HAS_PANICKED: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -48,7 +50,8 @@ pub fn run(test: impl AsyncFnOnce() + Send + 'static) {
     run_boxed(Box::new(|| Box::pin(test())), seed);
 }
 
-/// Like [`run`], in virtual time with this seed, whatever the environment says.
+/// Like [`run`], but always runs in virtual time with this seed, regardless of the environment
+/// variables.
 pub fn run_with_seed(seed: u64, test: impl AsyncFnOnce() + Send + 'static) {
     run_boxed(Box::new(|| Box::pin(test())), Some(seed));
 }
@@ -63,8 +66,11 @@ fn run_boxed(test: BoxedTest, seed: Option<u64>) {
     run_on_new_thread(test, seed);
 }
 
-/// Runs a cluster once before the first test. What a process initialises only once draws random
-/// numbers, so a test would otherwise run differently alone than after another.
+/// Runs a cluster once before the first test.
+///
+/// Some state is initialised only once per process, and initialising it draws random numbers.
+/// Without the warm-up, a test would therefore behave differently when run alone than when run
+/// after another test.
 fn warm_up() {
     static WARM_UP: Once = Once::new();
     let chat_once = async || {
@@ -73,7 +79,8 @@ fn warm_up() {
         user.open_chat().await.send_text_ok("warm-up", "m1", "hello").await;
         user.request_ok("GET", "/v1/search?q=hello", None).await;
     };
-    // After a failure, each test tries again and reports the cause.
+    // If the warm-up panics, each later test runs it again. Each of them then reports the real
+    // cause instead of a poisoned `Once`.
     WARM_UP.call_once_force(|_| {
         run_on_new_thread(
             Box::new(move || Box::pin(async move { chat_once().await })),
@@ -123,8 +130,8 @@ fn choose_seed() -> u64 {
     }
 }
 
-/// Adds the nodes' warnings, or what `RUST_LOG` selects, to the output of their test, and notes
-/// every panic.
+/// Installs hooks that record every panic and add the nodes' logs to the output of their test. Only
+/// warnings are logged, unless `RUST_LOG` selects something else.
 fn install_hooks() {
     static INSTALL: Once = Once::new();
     INSTALL.call_once(|| {
@@ -164,8 +171,8 @@ pub async fn advance(duration: Duration) {
 
 /// Asserts that the cluster needs at most `delay` to make `condition` true.
 ///
-/// In virtual time, it advances by `delay` and checks once. Real processes may be arbitrarily slow,
-/// so with them it is [`wait_until`].
+/// In virtual time, this advances the clock by `delay` and checks the condition once. Real
+/// processes may be arbitrarily slow, so with them it polls like [`wait_until`].
 ///
 /// # Panics
 /// If the condition does not hold.

@@ -1,5 +1,5 @@
-//! An application that signs its users' tokens (`auth.issuers`). Each key is derived from a
-//! one-byte seed; nodes start out trusting seed 1.
+//! Simulates an application that signs its own users' tokens (`auth.issuers`). Each key is derived
+//! from a one-byte seed. Initially, nodes trust the key of seed 1.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -57,7 +57,7 @@ pub fn jwt(claims: Value) -> String {
 }
 
 impl ClusterBuilder {
-    /// Like [`Self::start`], with nodes that accept a [`jwt`] of any of `issuers`.
+    /// Like [`Self::start`], but configures the nodes to accept a [`jwt`] from any of `issuers`.
     pub async fn start_with_issuers(self, issuers: &[&str]) -> Cluster {
         let sections =
             Vec::from_iter(issuers.iter().map(|issuer| config(issuer, "keys", KEY_FILE)));

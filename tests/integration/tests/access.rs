@@ -92,8 +92,9 @@ async fn no_sign_in_survives_a_password_change() {
     let two = cluster.api(2);
     assert_eq!(one.register("rita", PASSWORD).await, 201);
     let owner = one.signed_in("rita", PASSWORD).await;
-    // Several sign-ins have read the old hash when it changes. They are too few to evict the
-    // owner's session.
+    // Run several sign-ins concurrently, so that some have already read the old password hash when
+    // the password changes. The number of sign-ins is kept low, so that their sessions do not evict
+    // the owner's session.
     let changed = Cell::new(false);
     let attacker = async || {
         while !changed.get() {
@@ -149,7 +150,8 @@ async fn guesses_slow_only_unknown_addresses() {
             status => assert_eq!(status, 401),
         }
     }
-    // The other node learned the address from the account.
+    // The second node also treats this client address as known, because the address is recorded in
+    // the account.
     let known = two.with_source_host(2);
     for _ in 0..3 {
         assert_eq!(known.sign_in("gina", "a typo").await.0, 401);
@@ -178,7 +180,8 @@ async fn a_connection_closes_when_its_token_expires() {
     join_all([Encoding::Text, Encoding::Binary].map(|encoding| Box::pin(check(encoding)))).await;
 }
 
-/// Connects with a short-lived token of `iris`, then presents a lasting one of `next_user`.
+/// Connects with a short-lived token of `iris`. If `next_user` is given, then sends a long-lived
+/// token of that user on the open connection.
 async fn connect(api: &RestClient, encoding: Encoding, next_user: Option<&str>) -> RawSocket {
     let first = jwt(json!({ "sub": "iris", "exp": now_ms() / 1000 + SHORT.as_secs() }));
     let mut socket = RawSocket::open(&api.with_token(&first), encoding).await;
@@ -210,7 +213,8 @@ async fn names_differ_in_more_than_case() {
     assert_eq!(sign_ins.iter().filter(|(status, _)| *status == 201).count(), 1, "{sign_ins:?}");
 }
 
-/// The API's unit tests cover long delays.
+/// This test repeats a refresh promptly. The API's unit tests cover a refresh that is repeated
+/// after a long delay.
 #[cluster_test]
 async fn refresh_is_repeatable_until_the_successor_is_used() {
     let cluster = Cluster::start().await;

@@ -1,8 +1,8 @@
-//! Tests obtaining a public certificate from a real ACME server, `pebble`, which Linux
-//! distributions package.
+//! Tests obtaining a public certificate from a real ACME server, `pebble`, which is available as a
+//! package in Linux distributions.
 //!
 //! Build `synod` with `cargo build --workspace`, then run `cargo test --workspace --test acme`.
-//! Plain `cargo test` skips it, so that it needs only Rust.
+//! Plain `cargo test` skips this test, so that running the default tests requires only Rust.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -9,7 +9,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use tests::{Cluster, ExternalClient, advance, cluster_test, holds_after, wait_until};
 
-/// Time for a new cluster to append its own entries: its push key and the status of each node.
+/// How long a new cluster takes to append the log entries that it writes by itself: its push key
+/// and the status of each node.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Time for a change of the cluster's configuration to reach every node.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
@@ -102,7 +103,8 @@ async fn claimed_cluster_without_its_ca_key_refuses_to_issue_join_tokens() {
     let token = "t".repeat(48);
     let body = json!({ "secret": "open sesame", "name": "ada", "token": token });
     for _ in 0..2 {
-        // The response may be lost, so repeating the same claim succeeds.
+        // A client may repeat a claim because the response was lost, so the same claim must succeed
+        // again.
         let claimed = cluster.api(2).call("POST /v1/cluster/claim", body.clone()).await;
         assert_eq!(claimed, (201, json!({ "name": "ada" })));
     }
@@ -121,8 +123,8 @@ async fn claimed_cluster_without_its_ca_key_refuses_to_issue_join_tokens() {
     }
 }
 
-/// Asserts that the cluster API, which other machines can reach, serves the node's own readiness and
-/// all metrics of its operations port.
+/// Asserts that the cluster API serves this node's readiness and all the metrics that its
+/// operations port serves. The cluster API is the one that other machines can reach.
 async fn assert_metrics_and_readiness_served(cluster: &Cluster, node: u64, token: &str) {
     let described = |page: &str| -> BTreeSet<String> {
         page.lines().filter(|line| line.starts_with("# HELP ")).map(str::to_owned).collect()
@@ -134,7 +136,8 @@ async fn assert_metrics_and_readiness_served(cluster: &Cluster, node: u64, token
     let media_type = admin_page.header("content-type");
     assert_eq!((admin_page.status, media_type), (200, Some("text/plain; version=0.0.4")));
     let admin_page = String::from_utf8(admin_page.body).expect("text");
-    // Metrics that first appear between the two scrapes are only in the second.
+    // A metric may be created between the two scrapes, so the second scrape may have more metrics
+    // than the first.
     assert!(
         described(&operations_page).is_subset(&described(&admin_page)),
         "{operations_page}\n{admin_page}"

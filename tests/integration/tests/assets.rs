@@ -140,7 +140,7 @@ async fn empty_assets_work_and_unsafe_types_are_served_as_attachments() {
         ("application/octet-stream", &b""[..]),
         ("text/html", b"<script>alert(1)</script>"),
         ("image/svg+xml", b"<svg onload='alert(1)'/>"),
-        // Vendor formats are treated the same way.
+        // An image in a vendor-specific format is also served as a download, like the types above.
         ("image/vnd.adobe.photoshop", b"8BPS"),
     ] {
         let uri = anna.upload(media_type, content).await;
@@ -281,7 +281,8 @@ async fn messages_queued_behind_an_attachment_keep_their_order() {
 
 #[cluster_test]
 async fn upload_succeeds_with_a_quorum_and_fails_without_one() {
-    // The server chooses the shard of an upload, so every node must be a replica of every shard.
+    // The server chooses the shard of an upload, so the test cannot pick one. With three nodes,
+    // every node is a replica of every shard, so the choice does not matter.
     let mut cluster = Cluster::builder().nodes(3).start().await;
     let anna = cluster.create_user(1, "quo-anna").await;
     let content = fake_png(5_000_000);
@@ -375,13 +376,14 @@ async fn concurrent_upload_limit_applies_per_account() {
 
 #[cluster_test]
 async fn unreferenced_assets_are_deleted_and_release_their_quota() {
-    // Covers `unsent_seconds` for the grant and again for the asset, each followed by a sweep.
+    // Long enough for `unsent_seconds` to pass twice: once until the asset's grant is removed, and
+    // once until the asset itself is. Each period is followed by a sweep.
     const COLLECTION_DELAY: Duration = Duration::from_secs(8);
     let cluster = Cluster::builder()
         .config("[assets]\nsweep_seconds = 1\nunsent_seconds = 3\n")
         .start()
         .await;
-    // Room for two files and a few messages.
+    // This quota is enough for two files and a few messages.
     set_quota(&cluster, 210_000).await;
     let anna = cluster.create_user(1, "gc-anna").await;
     cluster.create_user(1, "gc-ben").await;
@@ -583,7 +585,8 @@ async fn resumable_upload_survives_a_restart_of_its_node() {
     let upload = create_upload(&anna, content.len(), &content[..150_000]).await;
     cluster.stop_node(2).await;
     let elsewhere = anna.via(cluster.plain_address(1));
-    // While the upload's node is down, the error is retryable instead of "not found".
+    // While the node that holds the upload is down, the client gets a retryable error instead of
+    // "not found".
     holds_after(UPDATE_DELAY, "the upload is unavailable", async || {
         let response = patch(&elsewhere, &upload, 150_000, &content[150_000..]).await;
         let problem = expect_problem(&response);

@@ -23,8 +23,8 @@ fn verdict(allow: bool) -> Value {
     json!({ "allow": allow, "reason": "no advertising" })
 }
 
-/// Rejects texts with "spam", delays those with "slow" and never answers those with "hang". Like
-/// Express, it takes at most 100 KiB.
+/// The test's hook. It rejects texts with "spam", delays those with "slow" and never answers those
+/// with "hang". Like an Express server, it accepts requests of at most 100 KiB.
 fn decide(request: &RecordedRequest) -> MockReply {
     let body = String::from_utf8_lossy(&request.body);
     let answer = verdict(!body.contains("spam"));
@@ -153,7 +153,7 @@ async fn before_send_hook_decides_about_sends_and_edits() {
     let bot = backend.as_user("ann");
     assert_eq!(bot.via(two).refusal_code(SEND, to_ben("m1", "spam")).await, "message_rejected");
 
-    // A slow verdict holds back the messages behind it.
+    // While the hook is slow to decide on one message, the messages sent after it must wait.
     let mut chat = ann_client.via(two).open_chat().await;
     let items = [to_ben("m1", "slow"), to_ben("m2", "spam"), to_ben("m3", "fast")];
     chat.send_items(&items).await;

@@ -11,7 +11,7 @@ use tests::{ChatConnection, Cluster, ExternalClient, cluster_test, payload_items
 
 use crate::groups::send_to_group;
 
-/// Low enough that no request is queued for long.
+/// The number of concurrent requests. It is low enough that no request is queued for long.
 const CONCURRENT_REQUESTS: usize = 32;
 
 async fn create_group(
@@ -230,8 +230,8 @@ async fn device_receives_unconfirmed_changes_after_their_messages() {
     let refusal = ben_chat.wait_for_item(|item| item["error"].is_object()).await;
     assert_eq!((&refusal["change"], &refusal["error"]["code"]), (&json!(7), &json!("beyond_end")));
     ben_chat.send_item(json!({ "conversationId": id, "change": 1, "delivered": true })).await;
-    // A confirmation gets a response only if it is refused. The acknowledgement of the next message
-    // shows that it was not.
+    // The node responds to a confirmation only if it refuses it. Getting the acknowledgement of the
+    // next message therefore shows that the confirmation was accepted.
     ben_chat.send_text_ok("dev-anna", "r1", "I see").await;
     ben_chat.close().await;
 
@@ -359,7 +359,8 @@ async fn client_without_change_support_gets_known_frames_and_no_replay() {
     for (node, last) in [(1, 3), (2, 4)] {
         let mut ben_chat = ben.via(cluster.plain_address(node)).open_chat().await;
         rename(&format!("On {node}")).await;
-        // Changes that this node applies only now may be included.
+        // If this node applies an earlier change only after the connection has opened, the
+        // connection may receive that change too.
         let received_numbers = change_numbers(&ben_chat.changes_until(last).await);
         assert!(
             !received_numbers.contains(&1),
@@ -504,7 +505,8 @@ async fn hidden_read_receipt_appears_as_delivered_to_the_sender() {
     ben_chat.confirm(&message, "read").await;
     with_timeout(async {
         while phone.next_frame().await["read"]["sequence"] != json!(1) {
-            // The receipt is hidden from other users, but not from ben's own devices.
+            // Skip frames until the phone learns of the read. The receipt is hidden from other
+            // users, but not from ben's own devices.
         }
     })
     .await;
@@ -552,7 +554,8 @@ async fn typing_indicators_reach_members_on_any_node_and_expire() {
         "conversationId": created["conversationId"], "userId": "typ-anna", "on": true,
     });
     assert_eq!(indicator, expected, "a non-member's indicator is dropped");
-    // The SDK repeats at this interval, and drops an indicator whose repeats do not arrive.
+    // Wait for the interval at which the SDK repeats a typing indicator. The SDK hides a received
+    // indicator that is not repeated, so the node must pass repeats on.
     tokio::time::sleep(Duration::from_secs(3)).await;
     anna_chat.send_typing(json!({ "groupId": "typ-group" }), true).await;
     assert_eq!(ben_chat.next_typing().await, expected, "a repeat is passed on");

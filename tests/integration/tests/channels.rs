@@ -1,4 +1,4 @@
-//! A channel with more members than a group can have. The backend and the members talk to
+//! Tests a channel with more members than a group can have. The backend and the members talk to
 //! different nodes.
 
 use std::time::Duration;
@@ -9,7 +9,8 @@ use tests::{
     Cluster, ExternalClient, RestClient, cluster_test, holds_after, payload_items, str_field,
 };
 
-/// Members who never sign in. They alone are more than a group can have.
+/// The number of channel members who never sign in. This number alone exceeds the member limit of a
+/// group.
 const READERS: usize = 1025;
 /// Users that are provisioned concurrently.
 const CONCURRENCY: usize = 32;
@@ -37,7 +38,7 @@ async fn channel_serves_more_members_than_a_group() {
     invite(&owner, &ben.rest(), &cat.rest()).await;
     remove(&owner, &ben, &cat).await;
 
-    // The last reader is the last member in the order of their rows.
+    // The last reader's member row sorts after those of all other members.
     let last = backend.as_user(&readers[READERS - 1]);
     holds_after(Duration::from_secs(1), "the channel is listed", async || {
         !entry(&last).await.is_null()
@@ -53,7 +54,8 @@ async fn channel_serves_more_members_than_a_group() {
     }
 }
 
-/// Creates users without passwords. People cannot choose such ids, so they need no name claim.
+/// Creates the readers as users without passwords. People who register themselves cannot choose ids
+/// like `reader:0001`, so the node can skip reserving these names against registration.
 async fn provision_readers(backend: &RestClient) -> Vec<String> {
     let readers: Vec<String> = (0..READERS).map(|number| format!("reader:{number:04}")).collect();
     let requests: Vec<String> =
@@ -132,7 +134,8 @@ async fn invite(owner: &RestClient, ben: &RestClient, cat: &RestClient) {
     cat.ok("POST /v1/invitations", invitation).await;
     let page = cat.get("/messages/news").await;
     assert!(has_message(&page, "walnut"), "a new member sees earlier posts: {page}");
-    // In a group, all three would be contacts.
+    // Sharing a channel does not reveal presence. If this were a group, the users in each of these
+    // pairs would be contacts and could see each other's presence.
     for (viewer, user) in [(ben, "cat"), (ben, "ann"), (owner, "cat")] {
         assert_eq!(viewer.status(&format!("GET /v1/presence/{user}")).await, 403);
     }
@@ -144,7 +147,9 @@ async fn remove(owner: &RestClient, ben: &ExternalClient, cat: &ExternalClient) 
     let ben = &ben.rest();
     owner.ok(&format!("DELETE {MEMBERS}/ben"), json!({})).await;
     owner.ok("POST /v1/messages", post("secret")).await;
-    // Both use one node, so it has handed out the post before it gets the direct message.
+    // Ben and Cat are connected to the same node. Once Cat has the post, that node has delivered
+    // it. If Ben wrongly received the post, it would therefore arrive before the direct message
+    // that is sent next.
     cat_chat.wait_for_item(|item| item["messageText"] == "secret").await;
     let direct = json!({ "receiverId": "ben", "messageId": "direct", "messageText": "direct" });
     owner.ok("POST /v1/messages", direct).await;

@@ -5,9 +5,10 @@ use std::time::Duration;
 use serde_json::json;
 use tests::{ChatConnection, Cluster, advance, cluster_test, holds_after};
 
-/// Just enough for the node to ask any client to move.
+/// Just enough connections for the node to start asking clients to move.
 const CONNECTIONS: usize = 104;
-/// A node receives clients after 30 s, and the others decide every 10 s.
+/// The time until the first client is asked to move. A node becomes a target for moved clients
+/// after 30 s, and the other nodes decide on moves every 10 s.
 const FIRST_MOVE_DELAY: Duration = Duration::from_secs(45);
 
 /// Opens [`CONNECTIONS`] connections to node 1, and returns them with the oldest first.

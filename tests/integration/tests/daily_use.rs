@@ -13,7 +13,8 @@ use tests::{
 
 const KINDS: [&str; 2] = ["group", "channel"];
 
-/// Ann owns a group and a channel, whose ids are their kinds. Ben is a member of both.
+/// Ann owns a group with the id `group` and a channel with the id `channel`. Ben is a member of
+/// both.
 struct Team {
     cluster: Cluster,
     backend: RestClient,
@@ -39,13 +40,15 @@ impl Team {
         self.ben.get(&path(group)).await
     }
 
-    /// Returns the total of Ben's unread messages, and of the conversations that have any.
+    /// Returns the number of Ben's unread messages, and the number of his conversations that have
+    /// unread messages.
     async fn badge(&self) -> Value {
         let total = self.ben.get("/v1/unread").await;
         json!([total["messages"], total["conversations"]])
     }
 
-    /// Returns which of the two are in Ben's list with this `filter`.
+    /// Returns which of the group and the channel appear in Ben's conversation list when it is
+    /// requested with this `filter`.
     async fn listed(&self, filter: &str) -> Vec<&'static str> {
         let list =
             self.ben.list(&format!("/v1/conversations?limit=100&{filter}"), "conversations").await;
@@ -55,16 +58,19 @@ impl Team {
             .collect()
     }
 
-    /// Crowds Ben's list, and waits until the group's entry is dormant. That of a channel never is.
+    /// Fills Ben's conversation list with other groups, and waits until the entry of the original
+    /// group is dormant. A channel's entry never becomes dormant.
     async fn wait_until_dormant(&self) {
         for _ in 0..33 {
             self.ben.ok("POST /v1/groups", json!({ "name": "filler" })).await;
         }
-        // A token has 24 characters, and 8 more for each live entry. The oldest entries become dormant
-        // first, until at most 32 and the channel are left.
+        // The length of a resume token shows how many entries are live: it has 24 characters, plus
+        // 8 for each live entry. The oldest entries become dormant first, until at most 32 live
+        // entries and the channel's entry are left.
         let is_dormant = async || token_of(&self.ben).await.len() <= 24 + 8 * 33;
         assert!(!is_dormant().await);
-        // A request makes the node look at the list, and by this one every entry is idle.
+        // The node examines the list only when a request arrives. Wait until every entry is idle,
+        // and then make such a request.
         advance(Duration::from_secs(31)).await;
         token_of(&self.ben).await;
         holds_after(Duration::from_secs(35), "the entries are dormant", is_dormant).await;
@@ -142,7 +148,8 @@ async fn badge_follows_the_level_whether_an_entry_is_live_or_dormant() {
         json!({ "kind": "channel", "groupId": "open", "posting": "members", "members": ["ben"] });
     team.ann.ok("POST /v1/groups", open).await;
     assert_eq!(team.ben.refusal_code("POST /v1/messages", loud).await, "not_allowed");
-    // The message that would start a direct conversation is checked like any later one.
+    // The rule also applies to the first message of a direct conversation, which is sent before the
+    // conversation exists.
     let first =
         json!({ "receiverId": "ann", "messageId": "d", "messageText": "@all", "mentionAll": true });
     assert_eq!(team.ben.refusal_code("POST /v1/messages", first).await, "not_allowed");
@@ -288,7 +295,8 @@ async fn deleted_history_is_gone_from_every_read_and_nobody_else_notices() {
                 break;
             }
         }
-        // A late repetition hides nothing newer.
+        // If a retry of an earlier deletion request arrives late, it does not hide messages that
+        // are newer than that request.
         team.ben.ok(&format!("DELETE {}/history?upTo=1", path(kind)), json!({})).await;
         assert_eq!(team.entry(kind).await["clearedUpTo"], 2);
         team.ben.ok(&format!("PUT {}/read", path(kind)), json!({ "sequence": 3 })).await;
@@ -354,7 +362,8 @@ async fn pins_are_shared_limited_and_end_with_their_messages() {
     assert_eq!(changes_since(&team.ben, &token).await["conversations"][0]["pins"], json!([1, 2]));
     assert_eq!(texts(&pinned(&team.ben).await), ["2", "1"]);
 
-    // A retry of a pin that was since undone has no effect.
+    // Ben pins a message and Ann unpins it. A retry of Ben's request must not pin the message
+    // again.
     let with_id = format!("{}?changeId=once", request("PUT", 2));
     team.ben.ok(&with_id, json!({})).await;
     team.ann.ok(&request("DELETE", 2), json!({})).await;
@@ -370,7 +379,8 @@ async fn pins_are_shared_limited_and_end_with_their_messages() {
     assert_eq!(team.ben.refusal_code(&request("PUT", 0), json!({})).await, "message_deleted");
     team.ben.ok(&request("PUT", 50), json!({})).await;
 
-    // Cat may not see what was sent before she joined. Once nobody can, those pins make way.
+    // Cat is not allowed to see pinned messages that were sent before she joined. Once no member
+    // can see a pinned message, its pin can be dropped to make space for a new one.
     team.ann.ok("POST /v1/groups/group/members", json!({ "members": ["cat"] })).await;
     assert_eq!(
         (pinned(&cat).await, cat.get(&path("group")).await["pins"].take()),

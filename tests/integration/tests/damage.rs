@@ -1,5 +1,7 @@
-//! Tests of damaged and outdated tables: a bad block costs only its rows on one replica, and a
-//! replica is sent only what it lacks. They need the simulated disks, so they run in virtual time.
+//! Tests how replicas repair damaged and outdated tables.
+//!
+//! A bad block loses only the rows in that block, and only on one replica. A replica is sent only
+//! the rows that it lacks. The tests need the simulated disks, so they run in virtual time.
 
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use serde_json::{Value, json};
 use store::{Disk as _, MemoryDisk};
 use tests::{Cluster, ExternalClient, VirtualNode, advance, holds_after, run_with_seed};
 
-/// Each conversation fills several blocks.
+/// The messages per conversation: enough for each conversation to fill several blocks.
 const MESSAGES: u64 = 40;
 
 /// The people that Ann writes to.
@@ -18,8 +20,8 @@ const PARTNERS: [&str; 3] = ["bob", "cyd", "dee"];
 /// Long enough for three replicas to repair each other.
 const REPAIR_DELAY: Duration = Duration::from_secs(10);
 
-/// With the setting below, every node has finished a compaction round after this time, so the rows
-/// are in table files and the logs no longer have them.
+/// With `SETTINGS`, every node has finished a compaction round after this time. The rows are then
+/// in table files, and the Raft logs no longer contain them.
 const ROUND_DELAY: Duration = Duration::from_secs(25);
 const SETTINGS: &str = "cluster.shards = 1\nstorage.erase_within_seconds = 24";
 
@@ -28,7 +30,7 @@ fn conversation(partner: &str) -> ConversationId {
     ConversationId::direct(&user("ann"), &user(partner))
 }
 
-/// Returns a text of 1 KiB that does not compress to nothing.
+/// Returns a text of 1 KiB that does not compress well.
 fn text(id: &str) -> String {
     let mut state = id.bytes().fold(7_u64, |sum, byte| sum * 31 + u64::from(byte));
     let mut word = || {
@@ -62,7 +64,8 @@ fn node(cluster: &Cluster, id: u64) -> &VirtualNode {
     cluster.virtual_node(id).expect("the test runs in virtual time")
 }
 
-/// Damages a row of a stopped node, so that no cache hides the damage, and starts the node again.
+/// Stops a node, damages one of its rows, and starts it again. The restart ensures that no cache
+/// hides the damage.
 async fn damage(cluster: &mut Cluster, id: u64, key: &[u8]) {
     cluster.stop_node(id).await;
     node(cluster, id).damage_row(key);
@@ -154,7 +157,8 @@ fn sends_that_need_a_lost_row_on_each_replica_succeed() {
         let (mut cluster, ann) = start(3, MESSAGES).await;
         cluster.stop_all().await;
         for (id, partner) in (1..).zip(PARTNERS) {
-            // A few heads share a block, so a flipped bit would lose the same ones on every node.
+            // Mark the row as lost instead of flipping a bit. Several head rows share a block, so a
+            // flipped bit would destroy the same heads on every node.
             let head = store::KeyRange::with_prefix(&keys::head(conversation(partner)));
             cluster.open_tables(id).mark_lost(&head).expect("the disk works");
         }
@@ -188,7 +192,8 @@ fn deleted_text_does_not_come_back_when_the_deletion_is_lost() {
         let path = format!("/v1/messages/{}", tests::str_field(message, "canonicalId"));
         ann.request_ok("DELETE", &path, None).await;
         advance(Duration::from_secs(2)).await;
-        // An older file still has the text.
+        // An older table file still has the text of the deleted message. The text must not reappear
+        // when the newer row is damaged.
         damage(&mut cluster, 1, &keys::message(conversation("bob"), Seq(20))).await;
         for _ in 0..2 {
             let history = json!(ann.history("bob").await).to_string();
@@ -220,7 +225,7 @@ fn single_node_serves_all_other_rows_and_says_what_is_unreadable() {
             cluster.start_all().await;
         }
 
-        // A command that needs a lost row is refused, and does not hold up the others.
+        // A command that needs a lost row is refused, and does not block other commands.
         cluster.stop_node(1).await;
         let head = store::KeyRange::with_prefix(&keys::head(bob));
         cluster.open_tables(1).mark_lost(&head).expect("the disk works");
@@ -289,7 +294,8 @@ fn node_that_missed_a_few_messages_writes_little_whatever_is_stored() {
             files.take_traffic();
             cluster.start_all().await;
             assert_history(&cluster, &ann, 3, "dee", stored + 2).await;
-            // Ten times `MESSAGES` take 700 KB.
+            // For comparison, ten times `MESSAGES` messages take 700 KB. The node must write much
+            // less than that.
             let traffic = files.take_traffic();
             assert!(traffic.written_bytes < 150 << 10, "{traffic:?} with {} stored", files.used());
             assert_repaired(&cluster).await;

@@ -109,7 +109,7 @@ async fn moderator_deletes_a_direct_conversation_and_a_group() {
     }
     cluster.node_ids().for_each(|node| cluster.kill(node));
     cluster.start_all().await;
-    // A retry must not bring the conversation back.
+    // A retry of the first message must not bring the deleted conversation back.
     send("first").await;
     assert_eq!(send("second").await["code"], "no_such_conversation");
     let list = ann.get("/v1/conversations").await;

@@ -10,11 +10,12 @@ use tests::{
     Cluster, PASSWORD, RestClient, advance, cluster_test, holds_after, str_field, with_timeout,
 };
 
-/// Enough for the erasure to take many log entries.
+/// The number of messages that the deleted user has sent. It is large enough that erasing them
+/// takes many log entries.
 const MESSAGES: usize = 2000;
-/// How long the rows of an ended device stay.
+/// How long a device's rows are kept after its session has ended.
 const DEVICE_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// The time within which a cleanup ends, including one more pass after a failed one.
+/// The time within which a cleanup finishes, even if one pass fails and has to be repeated.
 const CLEANUP_TIME: Duration = Duration::from_secs(5);
 
 fn path_of(message: &Value) -> String {
@@ -33,8 +34,8 @@ async fn assert_deletion_finishes(backend: &RestClient, name: &str, messages: &s
     .await;
 }
 
-/// Asserts how many distinct rows of a kind the nodes hold. A running process does not show its
-/// rows, so this checks only in virtual time.
+/// Asserts how many distinct rows of a kind the nodes hold. The check runs only in virtual time,
+/// because a test cannot read the rows of a running process.
 #[track_caller]
 fn assert_rows(cluster: &Cluster, is_counted: fn(&Key) -> bool, expected: usize) {
     let mut keys = BTreeSet::new();
@@ -88,7 +89,7 @@ async fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
         let batch = Vec::from_iter((start..start + 100).map(message));
         chat.send_items(&batch).await;
         chat.wait_for_item(|item| item["sequence"] == start + 100).await;
-        // Stays below the rate limit.
+        // Pause between batches to stay below the rate limit.
         advance(Duration::from_secs(1)).await;
     }
     bob.send_to_group("team", "reply", json!({})).await;
@@ -99,7 +100,7 @@ async fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     let last = format!("/v1/messages/{}-{MESSAGES}", str_field(&first, "conversationId"));
     let first = path_of(&first);
 
-    // Ann's key backup has more entries than one command purges.
+    // Give Ann's key backup more entries than a single command can purge.
     let key_id = "1".repeat(32);
     ann.ok("PUT /v1/users/me/key-backup", json!({ "keyId": key_id })).await;
     for prefix in ["a", "b"] {
@@ -151,7 +152,8 @@ async fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     assert_eq!(bob.status(&format!("GET {sent_file}")).await, 200);
     assert_eq!(bob.refusal_code(&format!("GET {unsent_file}"), json!({})).await, "not_found");
 
-    // All nodes are killed as soon as the first message is gone. Nobody repeats the request.
+    // Kill all nodes as soon as the first message has been erased. The erasure must resume after
+    // the restart, although nobody repeats the request.
     let erasure = async {
         backend.ok("DELETE /v1/admin/users/ann?messages=erase", json!({})).await;
         std::future::pending().await
@@ -161,7 +163,8 @@ async fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
         () = erasure => {}
         () = begun => {}
     }
-    // Real processes may be too fast to be interrupted.
+    // Real processes may finish the erasure before the test can interrupt it, so only check in
+    // virtual time that it is still under way.
     if cluster.virtual_node(1).is_some() {
         assert_eq!(bob.get(&last).await["messageText"], "secret", "the erasure is under way");
     }
@@ -179,7 +182,8 @@ async fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     assert_eq!(bob.get(&first).await["readBy"], json!(["bob"]));
     assert_eq!(bob.refusal_code(&format!("GET {sent_file}"), json!({})).await, "not_found");
 
-    // Only Bob has sender states: in both groups, and with Ann.
+    // The only sender states left are Bob's three: one in each group, and one in his direct
+    // conversation with Ann.
     assert_rows(&cluster, is_sender_state, 3);
     cluster.stop_all().await;
     for node in cluster.node_ids() {
@@ -236,7 +240,8 @@ async fn erasure_reaches_the_channels_that_a_user_owns_or_reads() {
     let cluster = Cluster::start().await;
     let backend = cluster.create_api_key("backend", &[]).await;
     let bob = cluster.create_user(1, "bob").await.rest();
-    // `DELETE /v1/users/me` does not hide the user with that id.
+    // A user whose id is literally `me` must still be reachable, although the route
+    // `DELETE /v1/users/me` exists.
     backend.provision("me").await;
     let me = backend.session_for("me").await;
     let goodbye = json!({ "receiverId": "me", "messageId": "m", "messageText": "goodbye" });
@@ -250,7 +255,8 @@ async fn erasure_reaches_the_channels_that_a_user_owns_or_reads() {
     let deleted = backend.ok("DELETE /v1/admin/users/me?messages=erase", json!({})).await;
     assert_eq!(deleted["state"], "deleted");
     assert_deletion_finishes(&backend, "me", "erase").await;
-    // The list entry through which the erasure finds a channel may arrive after the first pass.
+    // The erasure finds the user's channels through the user's conversation list. A channel's list
+    // entry may arrive only after the erasure's first pass.
     holds_after(Duration::ZERO, "the post is erased and the user has left", async || {
         bob.messages("/messages/owned").await[0]["deleted"] == true
             && bob.get("/v1/groups/owned").await["memberCount"] == 1

@@ -308,8 +308,8 @@ async fn connections_of_one_device_all_receive_and_share_one_cursor() {
     }
     conns[2].confirm(&last, "delivered").await;
     assert_becomes(&anna, &last, "delivered").await;
-    // The device's other connections receive what one of them sends, and no earlier message is
-    // repeated.
+    // When one connection of the device sends a message, the device's other connections receive it.
+    // No earlier message is delivered again.
     conns[0].send_text_ok("par-anna", "a-11", "a 11").await;
     for conn in &mut conns[1..] {
         assert_eq!(texts_and_seqs(&conn.next_messages(1).await), numbered("a", 11, 11));

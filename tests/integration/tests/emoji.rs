@@ -1,4 +1,4 @@
-//! Long emoji, and text that was cut inside an emoji.
+//! Tests the handling of long emoji, and of text that was truncated in the middle of an emoji.
 
 use bytes::Bytes;
 use proto::frame::{ClientFrame, ServerFrame, decode_server_frame, encode_client_frame};
@@ -82,7 +82,8 @@ async fn react_after_invalid_text(mut conn: RawSocket, conversation: &str) {
     });
     for (tag, frame) in [(1, message), (2, change(2, Op::Edit("cut".to_owned())))] {
         let mut frame = encode_client_frame(frame).to_vec();
-        // The text is the last field. This makes it end with the first byte of an emoji.
+        // The text is the frame's last field. Overwrite its last byte with the first byte of an
+        // emoji, which makes the text invalid UTF-8.
         *frame.last_mut().expect("the frame is not empty") = 0xF0;
         conn.send(frame).await;
         let problem = response(&mut conn, tag).await;

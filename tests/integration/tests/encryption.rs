@@ -28,7 +28,8 @@ async fn mark_read(
     response.await
 }
 
-/// Waits until all other members have read up to `seq`, and returns the exceptions.
+/// Waits until all other members have read up to `seq`. Returns the ranges that they reported as
+/// unreadable.
 async fn unreadable_up_to(conn: &mut BinaryClient, seq: u64) -> Vec<frames::SeqRange> {
     let status = conn.wait_for(|frame| match frame {
         server_frame::Frame::Status(status) if status.read == seq => Some(status.unreadable),
@@ -122,8 +123,8 @@ async fn one_of_two_concurrent_first_handshakes_wins_and_the_loser_joins() {
             assert_eq!(state["groupInfo"], json!(info));
         }
     }
-    // The loser joins with its own handshake. A retry is deduplicated instead of being refused as
-    // stale.
+    // Ben's handshake lost the race, so he joins with a new handshake of his own. A retry of that
+    // handshake is deduplicated instead of being refused as stale.
     for _ in 0..2 {
         assert_eq!(
             ben_conn.send(to_user("mls-anna"), "h2", key_change_body(cid, 1, 0, "ben")).await,
@@ -179,7 +180,8 @@ async fn unreadable_messages_are_never_reported_as_read_and_silent_ones_are_not_
     let read = |first: u64| json!({ "sequence": 5, "unreadable": [{ "first": first, "last": 5 }] });
     let (status, problem) = ben.request_err("PUT", &path, Some(&read(0))).await;
     assert_eq!((status, &problem["code"]), (400, &json!("invalid_request")));
-    // Message 3 was read before, so it stays read.
+    // Ben reports messages 3 to 5 as unreadable. He has already read message 3, so only 4 and 5
+    // become unreadable.
     ben.request_ok("PUT", &path, Some(&read(3))).await;
     assert_eq!(unreadable_up_to(&mut anna_conn, 5).await, [range(2, 2), range(4, 5)]);
     let mut reconnected = BinaryClient::connect(cluster.plain_address(3), &anna).await;
@@ -207,7 +209,8 @@ async fn a_connected_member_learns_of_a_new_group_before_its_first_message() {
         .wait_for(|frame| matches!(frame, server_frame::Frame::CaughtUp(_)).then_some(()))
         .await;
     let conversation = create_group(&anna, "ngr", &["ngr-ben"]).await;
-    // Like a client, read the list after each frame. One of the frames follows the list's entry.
+    // Read the conversation list after each `NewGroup` frame, as a client does. At least one of
+    // these frames is sent after the group has been added to the list.
     loop {
         let announced = ben_conn.wait_for(|frame| match frame {
             server_frame::Frame::NewGroup(group) => Some(group.conversation),
@@ -345,7 +348,8 @@ async fn messages_are_refused_after_a_removal_until_the_keys_change() {
     remove("put-dan").await;
     let due = ben_conn.send(to_group("rem"), "m2", ciphertext_body(1, "not cara")).await;
     assert_eq!(refusal_code(due), expected_code("rekey_due", 0));
-    // Ben knows of only one removal, so his handshake would give dan the new keys.
+    // Ben knows of only one of the removals, so his handshake would give the new keys to Dan, who
+    // was removed too.
     let unaware = ben_conn.send(to_group("rem"), "h1", key_change_body(cid, 1, 1, "ben")).await;
     assert_eq!(refusal_code(unaware), expected_code("stale_members", 2));
     assert_eq!(
@@ -531,7 +535,7 @@ async fn handshake_retry_is_deduplicated_after_the_leader_is_killed() {
     );
     let leader = cluster.leader_of(cid.slot()).await;
     cluster.kill(leader);
-    // Waits for the election.
+    // Wait until a new leader has been elected.
     cluster.leader_of(cid.slot()).await;
     let survivors: Vec<u64> = cluster.node_ids().filter(|node| *node != leader).collect();
     let mut anna_conn = BinaryClient::connect(cluster.plain_address(survivors[0]), &anna).await;

@@ -36,7 +36,7 @@ async fn send(user: &RestClient, numbers: std::ops::Range<u32>) {
     }
 }
 
-/// Follows `cursor` to the end, asking each of `nodes` in turn for a few events.
+/// Reads the event feed from `cursor` to its end, asking each of `nodes` in turn for a few events.
 async fn read_all(nodes: &[RestClient], cursor: &mut String) -> Vec<Value> {
     let mut all = Vec::new();
     for api in nodes.iter().cycle() {
@@ -76,7 +76,8 @@ fn switch_reply(endpoint: &mut MockServer, reply: MockReply) {
     endpoint.set_default_reply(reply);
 }
 
-/// Returns the first `count` distinct events of requests that have at most `bytes_max`.
+/// Returns the first `count` distinct events that `endpoint` receives. Requests with a body larger
+/// than `bytes_max` are ignored.
 async fn receive(
     endpoint: &mut MockServer,
     webhook: &Value,
@@ -96,10 +97,10 @@ async fn receive(
     delivered
 }
 
-/// Asserts that a refused batch is repeated with the same id.
+/// Asserts that a batch which the endpoint refused is sent again with the same `webhook-id`.
 ///
 /// A new leader may batch the events differently, and leadership can move back to a restarted node
-/// at any time. So a few ids may never be repeated.
+/// at any time. A few ids may therefore never be repeated, and the check tolerates that.
 async fn assert_retry_keeps_its_id(endpoint: &mut MockServer) {
     let mut refused = BTreeMap::new();
     while refused.len() < 4 {
@@ -162,7 +163,8 @@ async fn consumer_and_webhook_miss_nothing_across_a_leader_kill_and_a_split() {
     send(&ann, 0..5).await;
     assert_field_set(&nodes[2], &webhook, "lastFailure", 3).await;
 
-    // While the consumer is away, the group moves to a new shard and the webhooks' leader dies.
+    // While nobody consumes the events, a split moves the group to a new shard, and the leader that
+    // delivers the webhooks is killed.
     let slot = ConversationId::group(&GroupId::parse("team").expect("valid")).slot();
     let parent = cluster.shard_of(slot).await;
     let end = parent["slots"][1].as_u64().expect("a slot");
@@ -186,7 +188,8 @@ async fn consumer_and_webhook_miss_nothing_across_a_leader_kill_and_a_split() {
     assert_eq!(data(&events, "member.added", "userId"), ["ann", "bob"]);
     assert_eq!(data(&events, "user.created", "userId").len(), 3);
 
-    // The endpoint comes up. A retry has the same id, and the other webhook does not matter.
+    // The endpoint comes back up. A retried batch must keep its id, and the other webhook, whose
+    // address is dead, must not affect this one.
     switch_reply(&mut endpoint, MockReply::Status(500));
     assert_retry_keeps_its_id(&mut endpoint).await;
     switch_reply(&mut endpoint, MockReply::Status(204));
@@ -262,7 +265,8 @@ async fn trimming_expires_a_cursor_and_makes_a_webhook_report_its_loss() {
     let dead = create_dead_webhook(&backend).await;
     send(&create_team(&backend).await, 0..3).await;
     cluster.change_setting("event_retention", json!(10)).await;
-    // The webhook notices at its next attempt, up to 30 s after the trimming.
+    // The webhook notices that events were lost at its next delivery attempt, up to 30 s after the
+    // feed was trimmed.
     assert_field_set(&backend, &dead, "lostEventsAt", 50).await;
     let problem =
         backend.refused(&format!("GET /v1/admin/events?cursor={cursor}"), json!({})).await;

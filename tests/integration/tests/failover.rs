@@ -22,7 +22,9 @@ const HEALING_DELAY: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// More than the number of shards, so that the conversations spread over all of them.
 const CONVERSATIONS: usize = 6;
-/// Rounds of one message per conversation while a node stops. The interval is shorter than an
+/// The minimum number of rounds that the test sends while a node stops.
+///
+/// A round is one message per conversation. The interval between rounds is shorter than an
 /// acknowledgement takes.
 const ROUNDS_MIN: usize = 25;
 const ROUNDS_MAX: usize = 200;
@@ -229,8 +231,10 @@ async fn assert_requests_refused(cluster: &Cluster, node: u64, sender: &Retrying
     futures::future::join_all(checks).await;
 }
 
-/// Creates a user at `node` with one note to self, such that the node holds a replica of both the
-/// account and the notes. Returns the user and the path that reads the notes from that replica.
+/// Creates a user at `node` who has sent one message to themselves. The name is chosen so that
+/// `node` holds a replica of both the account and that conversation.
+///
+/// Returns the user, and a path that reads the conversation from the node's own replica.
 async fn create_local_reader(cluster: &Cluster, node: u64) -> (ExternalClient, String) {
     let holds = async |slot: u16| {
         let shard = cluster.shard_of(slot).await;
@@ -242,7 +246,8 @@ async fn create_local_reader(cluster: &Cluster, node: u64) -> (ExternalClient, S
         if holds(user.slot()).await && holds(ConversationId::direct(&user, &user).slot()).await {
             let reader = cluster.create_user(node, &name).await;
             reader.open_chat().await.send_text_ok(&name, "m1", "a note").await;
-            // This linearizable read makes the node apply the note.
+            // A linearizable read waits until the node's replica has applied the message, so later
+            // local reads will find it.
             reader.history(&name).await;
             return (reader, format!("/messages/{name}?consistency=local"));
         }
@@ -256,8 +261,8 @@ async fn validate_session_at(cluster: &Cluster, node: u64, client: &ExternalClie
     client.via(cluster.plain_address(node)).rest().get(&path).await;
 }
 
-/// Asserts that a partitioned node refuses a message, in time and with a retryable error, or else
-/// closes the connection. Returns whether it is still open.
+/// Asserts that a partitioned node either refuses a message, in time and with a retryable error, or
+/// closes the connection. Returns whether the connection is still open.
 async fn assert_message_refused(sender: &RetryingSender, chat: &mut ChatConnection) -> bool {
     let response = timeout(REFUSAL_TIMEOUT, chat.try_request(sender.next_message()))
         .await
@@ -294,7 +299,8 @@ async fn partitioned_node_refuses_in_time_and_catches_up_after_healing() {
             rest_clients.iter().map(|sender| validate_session_at(&cluster, node, &sender.client));
         futures::future::join_all(validations).await;
         cluster.partition(node, &others).await;
-        // A session that the node has validated recently can still read its replicas.
+        // If the node has validated a session recently, that session can still read from the node's
+        // own replicas.
         assert!(!payload_items(&reader.rest().get(&local_read).await).is_empty());
         // Check once before the nodes have detected the partition, and once after.
         for _ in 0..2 {
@@ -314,8 +320,8 @@ async fn partitioned_node_refuses_in_time_and_catches_up_after_healing() {
         }
         send_from_all(&mut senders, 5).await;
         cluster.partition(node, &[]).await;
-        // The node's clients receive the missed messages once and in order. If the partition has
-        // lasted 4 s, it has closed their connections.
+        // The node's clients receive the missed messages once and in order. If the partition lasted
+        // 4 s, the node has closed their connections, and they must reconnect.
         for (n, (chat, device)) in listeners.iter_mut().enumerate() {
             let pair = n / 2 * 2;
             let missed = senders[pair].acknowledged.len() - acked_before[pair]
@@ -366,7 +372,7 @@ async fn stopping_node_sends_go_away_with_other_addresses() {
     let mut chat = anna.open_chat().await;
     chat.send_text_ok("anna", "m1", "before").await;
     cluster.stop_node(1).await;
-    // The message's status may arrive before `goAway`.
+    // A status update for the message may arrive before `goAway`, so skip other frames.
     let mut frame = chat.next_frame().await;
     while frame["goAway"].is_null() {
         frame = chat.next_frame().await;
@@ -393,8 +399,8 @@ async fn partitioned_node_refuses_an_ended_session_in_time() {
     let others: Vec<u64> = cluster.node_ids().filter(|node| *node != 3).collect();
     cluster.partition(3, &others).await;
     reader.request_ok("GET", &path, None).await;
-    // Shards that node 3 led must elect new leaders first. The response to a successful logout may
-    // be lost, so 401 counts too.
+    // The shards that node 3 led must first elect new leaders, so the request is retried. If the
+    // response to a successful logout is lost, the retry gets 401, so 401 also counts as success.
     let majority = reader.via(cluster.plain_address(1)).rest().retrying();
     let (status, body) = majority.call("DELETE /v1/sessions/current", Value::Null).await;
     assert!([204, 401].contains(&status), "{body}");

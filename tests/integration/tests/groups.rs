@@ -61,8 +61,8 @@ async fn accept_invitation(client: &ExternalClient, invitation: &str) -> (u16, V
     client.request_json("POST", "/v1/invitations", Some(&json!({ "token": invitation }))).await
 }
 
-/// Asserts that previewing and accepting an invitation are refused with the same code, and returns
-/// it.
+/// Asserts that previewing and accepting an invitation are refused with the same error code, and
+/// returns that code.
 async fn invitation_refusal(client: &ExternalClient, invitation: &str) -> String {
     let (_, preview) =
         client.request_err("GET", &format!("/v1/invitations/{invitation}"), None).await;
@@ -358,7 +358,8 @@ async fn member_limit_is_checked_before_the_users_are_looked_up() {
     let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "full-anna").await;
     create_group(&anna, "full-group", &[], None).await;
-    // These users do not exist: members are counted before they are looked up.
+    // These users do not exist. The request still fails with `too_many_members`, because the node
+    // counts the members before it looks them up.
     let names: Vec<String> = (0..=MEMBERS_MAX).map(|n| format!("full-{n}")).collect();
     let body = json!({ "groupId": "full-other", "members": names });
     for path in ["/v1/groups", "/v1/groups/full-group/members"] {

@@ -1,4 +1,5 @@
-//! Succession, removals and the visibility of presence.
+//! Tests who inherits a group when its owner leaves, how members are removed, and who may see a
+//! user's presence.
 
 use serde_json::{Value, json};
 use tests::{Cluster, RestClient, cluster_test};

@@ -1,8 +1,8 @@
-//! The examples in `deploy/haproxy`, run by a real HAProxy in front of three nodes.
+//! Tests the example configs in `deploy/haproxy` by running a real HAProxy in front of three nodes.
 //!
 //! Build `synod` with `cargo build --workspace`, then run `cargo test --workspace --test haproxy`.
-//! Plain `cargo test` skips it, so that it needs only Rust. The proxy connects from 127.0.0.1 and
-//! each client from another loopback address.
+//! Plain `cargo test` skips this test, so that running the default tests requires only Rust. The
+//! proxy connects from 127.0.0.1, and each client connects from another loopback address.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -23,8 +23,8 @@ use tokio_rustls::client::TlsStream;
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The last byte of the attacker's address.
 const ATTACKER_HOST: u8 = 66;
-/// The extra config limits the sign-in rate per address, and allows an address fewer connections
-/// than the proxy opens.
+/// Extra config for the nodes. `LIMITS` limits the sign-in rate per address. `LISTEN` sets the
+/// connection limit per address below the number of connections that the proxy opens.
 const LIMITS: &str = "[limits]\nsign_in = { per_second = 1, burst = 100 }\n";
 const LISTEN: &str = "[listen]\ntrusted_proxies = [\"127.0.0.1/32\"]\n\
                       connections_per_address_max = 3\n";
@@ -45,7 +45,8 @@ impl Drop for HaProxy {
 }
 
 impl HaProxy {
-    /// Starts an example with only its addresses and paths replaced, and a statistics socket.
+    /// Starts HAProxy with an example config. Only the example's addresses and paths are replaced,
+    /// and a statistics socket is added.
     fn start(example: &str, cluster: &Cluster) -> Self {
         let directory = cluster.node_dir(1);
         let address = ports::free();
@@ -122,7 +123,7 @@ impl HaProxy {
         let stream = self.connect(host).await?;
         let (mut socket, _) = tokio_tungstenite::client_async(request, stream).await.ok()?;
         while !socket.next().await?.ok()?.to_string().contains("connection_id") {}
-        // Reading answers the node's pings.
+        // Keep reading from the socket, because the node's pings are only answered during a read.
         let reading = tokio::spawn(async move { while let Some(Ok(_)) = socket.next().await {} });
         Some(tokio_util::task::AbortOnDropHandle::new(reading))
     }
@@ -141,7 +142,9 @@ async fn check_example(example: &str, proxy_protocol: bool) {
         proxy.wait_for_health_check(node, "UP", 200).await;
     }
 
-    // Three nodes allow an address nine connections. The proxy is exempt, and its clients are not.
+    // Each of the three nodes allows three connections per address, so one address can have nine
+    // connections in total. The limit applies to each client behind the proxy, but not to the
+    // proxy's own address.
     let mut chats = Vec::new();
     for host in 10..22 {
         chats.push(proxy.open_chat(host, &alice.token).await.expect("each client has its own cap"));
@@ -153,7 +156,8 @@ async fn check_example(example: &str, proxy_protocol: bool) {
     }
     drop(chats);
 
-    // The attacker cannot evade its limit with a forged header, nor spend that of others.
+    // With a forged header, the attacker can neither evade its own rate limit nor use up the limit
+    // of other clients.
     let guessing = async {
         let mut refusals = 0;
         for attempt in (0..=u8::MAX).cycle() {

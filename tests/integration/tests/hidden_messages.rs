@@ -1,4 +1,4 @@
-//! Deletion and expiry affect only their own messages.
+//! Tests that a deletion or an expiry affects only the messages that it applies to, and no others.
 
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ fn user(id: &str) -> Value {
     json!({ "type": "user", "userId": id, "displayName": id.to_uppercase() })
 }
 
-/// A message to the group `team`, `second` seconds into 2015.
+/// Returns a message to the group `team`, dated `second` seconds after the start of 2015.
 fn message(sender: &str, id: &str, second: u64) -> Value {
     let timestamp = proto::time::rfc3339(chat::Timestamp(1_420_070_400_000 + second * 1000));
     json!({ "type": "message", "senderId": sender, "groupId": "team", "messageId": id, "timestamp": timestamp, "messageText": format!("text {id}") })
@@ -165,7 +165,7 @@ async fn ids_that_somebody_took_before_the_import_get_no_history() {
         assert_eq!(ann.call("POST /v1/groups", body).await.0, 201);
     }
     cluster.create_user(1, "squatter").await;
-    // Like a group of 0.1, this one has no recorded origin.
+    // This group has no recorded origin, like groups that were created by version 0.1.
     backend
         .as_user("ann")
         .ok("POST /v1/groups", json!({ "groupId": "old", "members": ["bob"] }))

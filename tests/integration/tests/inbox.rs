@@ -1,5 +1,5 @@
-//! The inbox: unread counts, threads, flags, edits of custom data, and what a push notification
-//! says.
+//! Tests of the inbox: unread counts, threads, flags, edits of custom data, and the content of push
+//! notifications.
 
 use serde_json::{Value, json};
 use tests::{Cluster, MockServer, RestClient, cluster_test};
@@ -126,7 +126,8 @@ async fn push_has_content_only_by_a_setting_and_never_for_a_deleted_message() {
     assert!(push["unread"] == 1 && !push.to_string().contains("ann"), "{push}");
 
     cluster.change_setting("push_content", json!(true)).await;
-    // A suspended user gets no push, so the deletion always comes first.
+    // A suspended user gets no push. Suspending Bob therefore ensures that the message is deleted
+    // before a push for it can be sent.
     backend.ok("PUT /v1/admin/users/bob/suspension", json!({})).await;
     let deleted = ann.send_to_group("one", "oops", json!({})).await;
     ann.ok(&format!("DELETE /v1/messages/{deleted}"), json!({})).await;

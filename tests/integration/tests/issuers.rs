@@ -10,7 +10,7 @@ use tests::{Cluster, ExternalClient, PASSWORD, cluster_test, holds_after, now_ms
 
 /// How long a node may still accept a session after it has ended.
 const REVOCATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node reads the key file every 5 s.
+/// Long enough for a node to reload the key file, which it reads every 5 s.
 const KEY_RELOAD_DELAY: Duration = Duration::from_secs(6);
 
 fn now_seconds() -> u64 {

@@ -1,5 +1,8 @@
-//! Accounts with more conversations than a node reads whole (`docs/design/inbox.md`): pages, filters,
-//! changes, and delivery from conversations whose entries have become dormant.
+//! Tests accounts whose conversation list is too long for a node to read in full
+//! (`docs/design/inbox.md`).
+//!
+//! They cover pages, filters, changes, and delivery from conversations whose entries have become
+//! dormant.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,13 +18,13 @@ use tests::{
     holds_after, payload_items, str_field,
 };
 
-/// More than a short list has.
+/// Enough customers that the agent's conversation list does not count as a short list.
 const CUSTOMERS: usize = 60;
-/// More live entries than this make a list crowded.
+/// A conversation list with more live entries than this counts as crowded.
 const LIVE_MAX: usize = 32;
-/// Longer than the idle time in a crowded list.
+/// Longer than the idle time after which an entry of a crowded list becomes dormant.
 const UNTIL_DORMANT: Duration = Duration::from_secs(35);
-/// The length of a token without the stamp of a live entry.
+/// The length of a token that describes no live entry.
 const EMPTY_TOKEN_CHARS: usize = 24;
 
 /// A support account whose customers `c0`, `c1`, … have each written once, in that order.
@@ -30,7 +33,7 @@ struct Support {
     backend: RestClient,
     agent: ExternalClient,
     api: RestClient,
-    /// By customer.
+    /// The conversation ids, indexed by customer number.
     conversations: Vec<String>,
 }
 
@@ -77,8 +80,8 @@ impl Support {
         }
     }
 
-    /// Advances `token` through all pages of changes. Returns the changed customers and the removed
-    /// conversations.
+    /// Fetches all pages of changes since `token`, and replaces `token` with the newest one.
+    /// Returns the customers whose conversations changed, and the removed conversations.
     async fn changes(&self, token: &mut String) -> (BTreeSet<usize>, Vec<Value>) {
         let (mut changed, mut removed) = (BTreeSet::new(), Vec::new());
         for node in self.cluster.node_ids().cycle() {
@@ -94,8 +97,8 @@ impl Support {
         (changed, removed)
     }
 
-    /// Crowds the agent's list with empty groups. Then waits until every entry is dormant, and so no
-    /// token has to describe one.
+    /// Adds empty groups until the agent's list is crowded. Then waits until every entry is
+    /// dormant, so that tokens no longer have to describe any live entry.
     async fn wait_until_dormant(&self) {
         for _ in 0..=LIVE_MAX {
             self.api.ok("POST /v1/groups", json!({})).await;
@@ -145,7 +148,8 @@ async fn pages_filters_and_total_agree_whether_conversations_are_active_or_dorma
     }
     advance(Duration::from_secs(1)).await;
     let mut unread_messages = CUSTOMERS - 2;
-    // All active, all dormant, one active with an outdated summary, and dormant again.
+    // Check the list in four states: all entries are active; all are dormant; one is active and has
+    // an outdated summary; and all are dormant again.
     for (waits, writer) in [(false, None), (true, None), (false, Some(4)), (true, None)] {
         if waits {
             support.wait_until_dormant().await;
@@ -170,7 +174,8 @@ async fn pages_filters_and_total_agree_whether_conversations_are_active_or_dorma
     }
 }
 
-/// Returns the number of entries in the logs of all shards. Commands that do not overlap have one each.
+/// Returns the number of entries in the logs of all shards. Each command has its own log entry,
+/// unless commands run concurrently.
 async fn log_entries(cluster: &Cluster) -> u64 {
     let groups = cluster.raft_groups().await;
     groups.iter().filter(|group| group.slots.is_some()).filter_map(|shard| shard.applied).sum()
@@ -243,11 +248,13 @@ async fn spammer_adds_few_channels_and_a_block_removes_those_that_were_never_use
         spammer.ok(&format!("PUT /v1/groups/{group}/members/ann"), json!({ "role": role })).await;
     }
     spammer.ok("DELETE /v1/groups/spam3/members/eve", json!({})).await;
-    // The last owner of a channel with other members cannot leave it by herself.
+    // The last owner of a channel with other members cannot leave it by herself, so make Ann the
+    // only owner of this channel.
     spammer.ok("PUT /v1/groups/spam4/members/ann", json!({ "role": "owner" })).await;
     spammer.ok("PUT /v1/groups/spam4/members/eve", json!({ "role": "member" })).await;
 
-    // Ann keeps a channel that she pins or reads, even if she has read only its history.
+    // A channel stays in Ann's list if she has pinned it or read it, even if she has read only
+    // posts from before she joined.
     spammer.ok("DELETE /v1/groups/spam0", json!({})).await;
     advance(Duration::from_secs(2)).await;
     let old = spammer.ok("POST /v1/groups", json!({ "kind": "channel", "groupId": "old" })).await;
@@ -299,7 +306,8 @@ async fn encrypted_conversations_are_listed_without_the_others() {
     let mut agent = BinaryClient::open(support.api.address, support.api.token.as_deref()).await;
     let handshake = key_change_body(id, 0, 0, "keys");
     agent.send(To::Receiver("c5".to_owned()), "keys", handshake).await.expect("it is stored");
-    // Active with a summary from before the handshake, and then dormant.
+    // Check twice: first while the entry is active and its summary predates the handshake, and then
+    // when it is dormant.
     for _ in 0..2 {
         assert_eq!(support.listed("&encrypted=true").await, [5]);
         assert_eq!(support.listed("&encrypted=false").await.len(), CUSTOMERS - 1);
@@ -324,7 +332,7 @@ async fn token_reports_every_kind_of_change_on_any_node() {
     assert_eq!(support.changes(&mut token).await, ([1, 2, 3, 4].into(), vec![]));
     assert_eq!(support.changes(&mut token).await, Default::default(), "nothing is repeated");
 
-    // These are dormant again before anybody asks.
+    // These conversations change, and become dormant again before the client asks for changes.
     let mut after_absence = support.list_token().await;
     for customer in [5, 6, 7] {
         support.write(customer, "missed").await;
@@ -380,7 +388,8 @@ async fn hidden_read_changes_nothing_in_the_list_of_another_member() {
 
     chat.confirm(&messages[0], "read").await;
     chat.confirm(&messages[2], "read").await;
-    // At once, and then after any work that the reads could have scheduled.
+    // Check right after the reads, and again after any background work that the reads could have
+    // scheduled.
     let pauses = [Duration::from_millis(400); 3].into_iter().chain([UNTIL_DORMANT]);
     for pause in pauses {
         advance(pause).await;
@@ -391,7 +400,8 @@ async fn hidden_read_changes_nothing_in_the_list_of_another_member() {
     }
     assert_eq!(ben.rest().get("/v1/unread").await["messages"], 1);
 
-    // A message that closely follows a hidden read concerns all members again.
+    // A hidden read receipt changes only the reader's own conversation list. A message sent shortly
+    // after that receipt must still be reported as a change to all members.
     chat.confirm(&messages[1], "read").await;
     advance(Duration::from_millis(250)).await;
     ben.rest().send_to_group("team", "reply", json!({})).await;
@@ -428,7 +438,8 @@ async fn hidden_read_of_a_dormant_conversation_reaches_the_list_of_the_reader() 
     assert_eq!(support.changes(&mut token).await, ([20].into(), vec![]));
 }
 
-/// Resumes a binary connection from `token` and advances that. Returns the number of `Status` frames.
+/// Resumes a binary connection from `token`, and replaces `token` with a newer one. Returns the
+/// number of `Status` frames received.
 async fn statuses_on_resume(client: &ExternalClient, token: &mut String) -> usize {
     let mut connection = BinaryClient::open(client.rest().address, None).await;
     let resume = Some(token.clone());

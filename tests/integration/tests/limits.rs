@@ -32,7 +32,8 @@ async fn every_response_has_rate_limit_headers() {
             "{rate_limit}"
         );
     }
-    // The limit applies only to this device and this class of requests.
+    // The fourth request is refused. The limit applies only to this device and this class of
+    // requests, so a write and another device's read still succeed.
     let response = &responses[3];
     let error = expect_problem(response);
     assert_eq!((response.status, &error["code"]), (429, &json!("rate_limited")));

@@ -1,5 +1,8 @@
-//! Groups that the application owns (`docs/reference/managed-groups.md`): permissions, tags, avatars and
-//! blocks. Also the search of a list by name, and the place of a group that one has just joined.
+//! Tests of groups that the application owns (`docs/reference/managed-groups.md`): permissions,
+//! tags, avatars and blocks.
+//!
+//! Also tests searching a conversation list by name, and where a newly joined group appears in the
+//! list.
 
 use std::time::Duration;
 
@@ -7,7 +10,8 @@ use serde_json::{Value, json};
 use tests::{Cluster, RestClient, advance, cluster_test, holds_after, str_field};
 
 const IMAGE: &[u8] = b"\x89PNG\r\n\x1a\nbike";
-/// More than a short list has, so that its idle entries become dormant.
+/// Enough groups that the conversation list does not count as a short list, so its idle entries
+/// become dormant.
 const TICKETS: usize = 40;
 
 /// A cluster with the users `ann`, `ben` and `cat`.
@@ -30,7 +34,8 @@ impl Shop {
         Self { cluster, backend, ann, ben }
     }
 
-    /// Creates a managed group of Ann and Ben, unless `fields` says otherwise. Returns its conversation.
+    /// Creates a managed group whose members are Ann and Ben, unless `fields` overrides that.
+    /// Returns the group's conversation id.
     async fn create(&self, id: &str, fields: Value) -> String {
         let mut request = json!({ "groupId": id, "name": id, "members": ["ann", "ben"] });
         request
@@ -58,7 +63,8 @@ impl Shop {
         }
     }
 
-    /// Waits until no entry of Ann's list is live, which its token shows by being as short as it can be.
+    /// Waits until no entry of Ann's list is live. That is the case when the list's token has its
+    /// minimum length.
     async fn wait_until_dormant(&self) {
         let is_dormant =
             async || str_field(&self.ann.get("/v1/conversations").await, "token").len() <= 24;
@@ -146,7 +152,7 @@ async fn managed_group_never_has_an_owner_and_only_the_backend_shapes_it() {
         assert_eq!(shop.ann.refused(request, body).await["status"], 403, "{request}");
     }
     shop.ann.ok("DELETE /v1/groups/bike/members/ann", Value::Null).await;
-    // Cat may not leave, but her deleted account does.
+    // Cat is not allowed to leave the group, but deleting her account removes her from it.
     shop.backend.ok("DELETE /v1/admin/users/cat?messages=keep", Value::Null).await;
     holds_after(Duration::from_secs(10), "Ben is left, as an ordinary member", async || {
         let members = &shop.backend.get("/v1/admin/groups/bike").await["members"];
@@ -282,7 +288,8 @@ async fn block_silences_a_managed_group_of_two() {
     let accept = json!({ "token": invitation["token"] });
     let refusal = shop.backend.as_user("cat").refused("POST /v1/invitations", accept).await;
     assert_eq!(refusal["code"], "blocked");
-    // A retry of a stored message, the blocker, and a larger group are not affected.
+    // The block does not affect three kinds of message: a retry of an already stored message, a
+    // message from the user who set the block, and a message to a larger group.
     for (user, group, text) in
         [(&shop.ben, "bike", "hello"), (&shop.ann, "bike", "bye"), (&shop.ben, "crew", "hi")]
     {
@@ -323,7 +330,7 @@ async fn policies_limit_capabilities_and_profiles() {
         assert_eq!(shop.ann.refused(request, body.clone()).await["code"], "policy_denied");
         shop.backend.as_user("ann").ok(request, body.clone()).await;
     }
-    // Nobody may post there, but the backend can leave a notice.
+    // No member may post in this group, but the backend can still send a system message to it.
     let notice =
         json!({ "groupId": "bike", "messageId": "1", "messageText": "Sold", "system": true });
     shop.backend.as_user("ann").ok("POST /v1/messages", notice).await;

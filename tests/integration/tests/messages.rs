@@ -364,7 +364,8 @@ async fn concurrent_senders_produce_one_order_on_every_node() {
     let ben = cluster.create_user(2, "same-ben").await;
     let devices: Vec<ExternalClient> =
         vec![anna.clone(), ben.clone(), anna.new_device("two").await, ben.new_device("two").await];
-    // Create the conversation before the watchers connect, so that it is new to none of them.
+    // Create the conversation before the observing clients connect, so that none of them sees it as
+    // a new conversation.
     anna.open_chat().await.send_text_ok("same-ben", "first", "first").await;
     let mut watchers = Vec::new();
     for (node, client) in [(1, &ben), (2, &ben), (3, &ben)] {

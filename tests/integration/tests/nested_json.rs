@@ -1,5 +1,5 @@
-//! No JSON overflows a node's stack, and the key that `serde_json` reserves is refused in custom
-//! data, but is ordinary text inside a string.
+//! Tests that no JSON input overflows a node's stack. The key that `serde_json` reserves must be
+//! refused in custom data, but treated as ordinary text inside a string.
 
 use std::time::Duration;
 
@@ -9,7 +9,10 @@ use tests::{Cluster, RestClient, cluster_test, holds_after};
 
 const KEY: &str = "$serde_json::private::RawValue";
 
-/// Returns JSON that has 120 levels for each round if the strings under `key` are parsed too.
+/// Returns 120 levels of nested JSON. At the innermost level, the string under `key` contains more
+/// such JSON, and this repeats `rounds` times.
+///
+/// A parser that also parsed those strings would descend 120 levels per round.
 fn nested(key: &str, rounds: usize) -> String {
     (0..rounds).fold("1".to_owned(), |inner, _| {
         let inner = inner.replace('\\', "\\u005c").replace('"', "\\u0022");
@@ -61,7 +64,8 @@ async fn json_inside_a_string_is_never_parsed() {
     assert_eq!(copies(&ann, "/v1/groups/team").await, 1);
     assert_eq!(copies(&backend, &format!("/v1/admin/events?cursor={cursor}")).await, 3);
     assert_eq!(copies(&backend, "/v1/admin/users/ann").await, 1);
-    // The user's list of conversations is updated after the send.
+    // The user's conversation list is updated asynchronously after the send, so the export may not
+    // have the message at once.
     holds_after(Duration::from_secs(1), "the export has the profile and the message", async || {
         copies(&backend, "/v1/admin/users/ann/export").await >= 2
     })

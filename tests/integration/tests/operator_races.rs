@@ -1,4 +1,4 @@
-//! Operators who change the cluster config at the same time.
+//! Tests what happens when several operators change the cluster config at the same time.
 
 use std::time::Duration;
 

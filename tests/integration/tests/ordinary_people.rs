@@ -1,5 +1,7 @@
-//! Counts what the traffic of ordinary people costs: they have 20 conversations each, write a few
-//! messages, and pause for minutes. `cargo xtask perf people` measures the same in real time.
+//! Counts the storage writes and reads that typical users cause. Each user has 20 conversations,
+//! writes a few messages, and pauses for minutes.
+//!
+//! `cargo xtask perf people` measures the same in real time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +12,7 @@ use serde_json::json;
 use store::tables::{Direction, KeyRange, file_reads_of_this_thread};
 use tests::{Cluster, advance, run_with_seed};
 
-/// Each has a conversation with every other one.
+/// The number of users. Each of them has a conversation with every other user.
 const PEOPLE: usize = 21;
 const BURST: usize = 3;
 const ROUNDS: usize = 2;
@@ -18,7 +20,7 @@ const PAUSE: Duration = Duration::from_secs(150);
 
 /// What the only node of a cluster has stored and read so far.
 struct Counts {
-    /// Commands that do not overlap have a log entry each.
+    /// The number of log entries. Each command has its own entry, unless commands run concurrently.
     log_entries: u64,
     rows: BTreeMap<Bytes, Bytes>,
 }
@@ -83,7 +85,8 @@ async fn count_costs() {
     let written = after.rows.iter().filter(|(key, value)| before.rows.get(*key) != Some(value));
     let written = Vec::from_iter(written.map(|(key, _)| keys::parse(key).expect("a valid key")));
     assert!(!written.iter().any(|key| matches!(key, Key::ListEntry(..) | Key::ListHead(_))));
-    // Two for each message. For each burst: the head, the unread block, a sender state, a cursor and the usage.
+    // Each message may write two rows. Each burst may write five more: the head, the unread block,
+    // a sender state, a cursor and the storage usage.
     assert!(written.len() <= bursts * (2 * BURST + 5), "{} rows", written.len());
     assert!(file_reads <= (bursts * BURST) as u64, "{file_reads} reads of table files");
 }

@@ -1,4 +1,4 @@
-//! Input with characters that its author cannot see.
+//! Tests input that contains characters which its author cannot see.
 
 use serde_json::json;
 use tests::{Cluster, PASSWORD, RestClient, cluster_test};
@@ -9,7 +9,8 @@ async fn invisible_characters_and_empty_files_do_no_harm() {
     let api = cluster.api(1);
     api.ok("POST /v1/users", json!({ "userId": "ann", "password": PASSWORD })).await;
 
-    // A byte order mark, and the space that a phone keyboard adds.
+    // The request body starts with a byte order mark, and the user id ends with the space that a
+    // phone keyboard adds after a word.
     let login = json!({ "userId": "ann ", "password": PASSWORD, "deviceName": "my\u{202e}\0pc" });
     let response = api.send("POST /v1/sessions", &[], format!("\u{feff}{login}").as_bytes()).await;
     let session = response.json();

@@ -105,7 +105,9 @@ async fn retention_frees_a_full_quota() {
         storage(&ann, "usedBytes").await > 30_000
     })
     .await;
-    // A node admits sends for up to a second from its estimate, which may predate the report.
+    // For up to a second, a node decides whether to accept a message from its own estimate of the
+    // storage usage. That estimate may be older than the usage that was just reported, so wait for
+    // it to expire.
     advance(Duration::from_secs(1)).await;
     assert_problem(&refused_send(&ann, "ben", "2").await, 422, "quota_exceeded");
     assert_eq!(send(&ann, "ben", "large", 30_000).await.0, 200, "a retry is a duplicate");

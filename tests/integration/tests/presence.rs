@@ -107,7 +107,7 @@ async fn stopping_a_node_takes_only_its_own_users_offline() {
             anna_chat.next_presence().await.into_iter().filter(|update| update["online"] == true),
         );
     }
-    // The shards that this node led get new leaders.
+    // Stopping node 3 also gives new leaders to the shards that it led.
     cluster.stop_node(3).await;
     let (is_online, _) = expect_presence(&mut anna_chat, "los-cara").await;
     assert!(!is_online, "only cara goes offline");
@@ -151,7 +151,8 @@ async fn typing_indicator_reaches_a_user_on_any_node_and_after_a_restart() {
     for node in [2, 3] {
         ben_chats.push(ben.via(cluster.plain_address(node)).open_chat().await);
     }
-    // Node 1 forgets where Ben is, and the others must tell it again.
+    // After its restart, node 1 no longer knows where Ben is connected, so the other nodes must
+    // tell it again.
     cluster.kill(1);
     cluster.start_node(1);
     cluster.wait_ready(1).await;

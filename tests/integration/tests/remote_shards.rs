@@ -10,14 +10,14 @@ use tests::{
     payload_items,
 };
 
-/// The nodes that the clients use, and the nodes that hold every shard.
+/// The clients use the `GATEWAYS`, which hold no shard. The `REPLICAS` hold every shard.
 const GATEWAYS: [u64; 2] = [1, 2];
 const REPLICAS: [u64; 3] = [3, 4, 5];
 /// Enough for an effect to reach another shard or node.
 const PROPAGATION: Duration = Duration::from_secs(2);
 
-/// Starts a cluster whose [`GATEWAYS`] have given up all their shards, so that anything they had
-/// kept of them would be stale.
+/// Starts a cluster in which the [`GATEWAYS`] first held shards and then gave all of them up. Any
+/// data that they had kept from those shards would be stale.
 async fn start_with_gateways() -> Cluster {
     let mut cluster = Cluster::start().await;
     let operator = cluster.operator().await.via(cluster.plain_address(REPLICAS[0])).retrying();
@@ -28,7 +28,8 @@ async fn start_with_gateways() -> Cluster {
             operator.ok(&request, json!({ "state": state })).await;
         }
     };
-    // A leaving node is removed only after 25 s.
+    // Marking the nodes as leaving moves their shards away. A leaving node is not removed from the
+    // cluster until 25 seconds later, which leaves time to mark them as ready again.
     set_state("leaving").await;
     holds_after(Duration::from_secs(15), "the gateways hold no shard", async || {
         holds_no_shard(&cluster, GATEWAYS[0]).await && holds_no_shard(&cluster, GATEWAYS[1]).await
@@ -70,7 +71,8 @@ async fn every_feature_works_through_nodes_that_hold_none_of_its_shards() {
 async fn live_delivery(ann: &ExternalClient, ben: &ExternalClient) {
     let mut ann_chat = ann.open_chat().await;
     let mut ben_chat = ben.open_chat().await;
-    // The second message cannot be part of a catch-up.
+    // The first message might arrive as part of the catch-up, but the second must be delivered
+    // live.
     for text in ["first", "second"] {
         let ack = ann_chat.send_ok(to_ben(text)).await;
         assert_eq!(ben_chat.wait_for_item(has_text(text)).await["canonicalId"], ack["canonicalId"]);
@@ -123,7 +125,7 @@ async fn typing(ann: &ExternalClient, ben: &ExternalClient) {
     let mut ann_chat = ann.open_chat().await;
     let mut ben_chat = ben.open_chat().await;
     ann_chat.send_ok(to_ben("typed")).await;
-    // An indicator may be dropped, so repeat it as a client does.
+    // A typing indicator may be dropped, so repeat it as a client does.
     let repeat = async {
         loop {
             ann_chat.send_typing(json!({ "receiverId": "ben" }), true).await;
@@ -199,8 +201,8 @@ async fn sign_out(ann: &ExternalClient, ben: &ExternalClient) {
     assert_eq!(error["code"], "session_ended");
 }
 
-/// A node keeps its source of a shard until the source fails, and does not say which replica that
-/// is. So each replica is killed in turn, while the connections stay open.
+/// A node polls one replica of a remote shard (its source) until that replica fails. The test
+/// cannot see which replica that is, so it kills each one in turn while the connections stay open.
 #[cluster_test]
 async fn delivery_goes_on_when_the_source_of_a_remote_shard_dies() {
     let mut cluster = start_with_gateways().await;
@@ -217,8 +219,9 @@ async fn delivery_goes_on_when_the_source_of_a_remote_shard_dies() {
     }
 }
 
-/// A shard loses its quorum and then its last replica. The user and their other group are in a
-/// shard that keeps a majority. With six nodes, the metadata group keeps one too.
+/// One shard loses its quorum and then its last replica. The user's account and their other group
+/// are in another shard, which keeps a majority. With six nodes, the metadata group keeps a
+/// majority too.
 #[cluster_test]
 async fn lists_and_searches_name_an_unavailable_shard_and_serve_the_rest() {
     let mut cluster = Cluster::builder().nodes(6).start().await;

@@ -1,10 +1,11 @@
-//! Messages by REST, custom data and streamed answers.
+//! Tests of sending messages over REST, of custom data and of streamed answers.
 
 use serde_json::{Value, json};
 use tests::{Cluster, RawSocket, RestClient, cluster_test};
 use transport::Encoding;
 
-/// Unsorted keys and numbers that a parser would respell.
+/// Custom data that would change if it were parsed and serialised again: its keys are unsorted, and
+/// its numbers would be formatted differently.
 const CUSTOM: &str = r#"{"z":1.0,"a":[123456789012345678901234567890]}"#;
 const SEND: &str = "POST /v1/messages";
 const PARTIAL: &str = "POST /v1/messages/partial";
@@ -44,7 +45,7 @@ async fn messages_by_rest_are_stored_once_and_reach_connections() {
     let early = ann.refused(PARTIAL, to_ben("m1", "h")).await;
     assert!(early["status"] == 404 && early["code"] == "no_such_conversation", "{early}");
 
-    // Only `custom`, as the first message of a conversation.
+    // A message with only `custom` and no text, sent as the first message of a conversation.
     let body = format!(r#"{{"receiverId":"ben","messageId":"m1","custom": {CUSTOM}}}"#);
     let first = stored(&ann, &body).await;
     assert_eq!((&first["sequence"], &first["receivedServer"]), (&json!(1), &json!(true)));
@@ -109,7 +110,7 @@ async fn messages_by_rest_are_stored_once_and_reach_connections() {
     assert_eq!(eve.via(two).call_raw(&history, "").await.0, 404);
 
     assert!(ben.via(one).call_raw("PUT /v1/blocks/ann", "").await.0 < 300);
-    // This read makes the node catch up with the block.
+    // This read makes the node catch up, so that it knows that Ben has blocked Ann.
     assert_eq!(ben.via(one).call_raw(&history, "").await.0, 200);
     for request in [SEND, PARTIAL] {
         assert_eq!(bot.refusal_code(request, to_ben("m4", "hi")).await, "blocked");

@@ -1,5 +1,5 @@
-//! Tests of resume tokens. One token covers all conversations, and a connection that presents it on
-//! any node receives the same as one without it.
+//! Tests of resume tokens. One token covers all conversations. On any node, a connection that
+//! presents a token must receive the same messages as a connection without a token.
 
 use std::time::Duration;
 
@@ -8,11 +8,12 @@ use tests::{Cluster, advance, cluster_test, payload_items, with_timeout};
 
 use crate::status::assert_becomes;
 
-/// A node that lacks a shard may repeat the status updates of the last second or two to a new
-/// connection (decision 0069). After this pause, only the updates that were missed are sent.
+/// A node that does not hold a shard may repeat the status updates of the last second or two to a
+/// new connection (decision 0069). After this pause, it sends only those that the client missed.
 const REPEAT_WINDOW: Duration = Duration::from_secs(3);
 
-/// Conversations of the user who reconnects; more than a node treats as recent.
+/// The number of conversations of the user who reconnects. It exceeds the number that a node treats
+/// as recent.
 const CONVERSATIONS: usize = 80;
 /// Number of reconnects with a token, and of those without one.
 const RECONNECTS: usize = 5;
@@ -42,7 +43,8 @@ async fn resume_delivers_missed_and_unconfirmed_messages_on_any_node() {
     ben_chat.confirm(&first, "delivered").await;
     let body = json!({ "messageText": "a1" });
     let path = format!("/v1/messages/{}", first["canonicalId"].as_str().expect("a canonical id"));
-    // Once the node has processed this later request, the confirmation has taken effect.
+    // This request is refused, and only serves as a barrier: once the node has processed it, the
+    // confirmation above has taken effect.
     let (status, _) = ben.request_err("PATCH", &path, Some(&body)).await;
     assert_eq!(status, 403);
     ben_chat.close().await;

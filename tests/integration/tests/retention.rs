@@ -9,7 +9,8 @@ use tests::{ChatConnection, Cluster, ExternalClient, cluster_test, holds_after, 
 
 use crate::changes::message_path;
 
-/// A retention period of one second, the tick of the retention worker, and time for its commands.
+/// The time until a message has expired: a retention period of one second, plus the tick of the
+/// retention worker, plus time for the worker's commands.
 const EXPIRY_DELAY: Duration = Duration::from_secs(2);
 
 async fn create_group(owner: &ExternalClient, group: &str, members: &[&str]) -> Value {

@@ -125,7 +125,8 @@ async fn the_cursor_reveals_nothing_about_hidden_deleted_edited_or_left_messages
     let probe = "4711 absent deleted edited left";
     eve_chat.send_text_ok("leak-eve", "probe", probe).await;
     let only_probe = (vec![probe.to_owned()], Value::Null);
-    // A local search may miss the latest messages, but not those that a linearizable one has found.
+    // A local search may miss the latest messages, but it finds everything that an earlier
+    // linearizable search has found. So run a linearizable search first.
     assert_eq!(search_texts(&eve, "left").await, [probe, "left"]);
     assert!(first_page(&eve, "/v1/search", "left").await.1.is_string(), "two visible matches");
     for word in ["absent", "4711", "47"] {

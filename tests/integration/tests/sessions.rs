@@ -106,7 +106,8 @@ async fn remote_logout_revokes_the_session_and_closes_its_connections() {
         (404, &json!("no_such_device")),
         "the session has already ended"
     );
-    // Every encoding uses 0 for "no device", so a command with that id must not reach the log.
+    // Every encoding uses 0 for "no device". A request with an all-zero device id must therefore be
+    // refused before it becomes a command in the log.
     for invalid_id in ["xyz", "0000000000000000"] {
         let path = format!("/v1/sessions/{invalid_id}");
         let (status, error) = current.request_err("DELETE", &path, None).await;

@@ -1,4 +1,5 @@
-//! Requests that stay open: for the rest of their body, or for the answer of a hook.
+//! Tests of requests that stay open for long, because the node is waiting for the rest of their
+//! body or for the answer of a hook.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::http::Request;
 
-/// A request that the node has authenticated, and of whose body it lacks the last byte.
+/// A request that the node has already authenticated, but whose last body byte has not been sent
+/// yet.
 struct UnfinishedRequest {
     stream: Box<dyn Stream>,
     last_byte: u8,
@@ -37,7 +39,8 @@ impl UnfinishedRequest {
     }
 }
 
-/// On one node, because other nodes may take five seconds to learn of a revocation.
+/// This test uses a single node, because other nodes may take five seconds to learn of a
+/// revocation.
 #[cluster_test]
 async fn credential_is_checked_again_when_the_body_has_arrived() {
     let cluster = Cluster::builder().nodes(1).start().await;
@@ -98,7 +101,8 @@ async fn account_gets_a_share_of_the_calls_to_a_slow_hook() {
     let key = cluster.create_api_key("backend", &[]).await;
     key.ok("PUT /v1/admin/hooks/before-send", settings).await;
 
-    // These are more requests than the node makes calls, and than an account may have connections.
+    // Send a flood of requests. Their number exceeds both the node's limit on concurrent hook calls
+    // and the limit on an account's connections.
     let message = |id: &str| json!({ "receiverId": "bob", "messageId": id, "messageText": "x" });
     let started_at = Instant::now();
     let mut responses = Vec::new();
@@ -120,7 +124,8 @@ async fn account_gets_a_share_of_the_calls_to_a_slow_hook() {
     hook.next_request().await;
     advance(Duration::from_secs(2)).await;
     let calls = 1 + std::iter::from_fn(|| hook.try_next_request()).count() as u64;
-    // Each call that times out makes room for another.
+    // Each hook call that times out allows another one to start, so the limit grows with the
+    // elapsed time.
     let allowed = SHARE * (1 + started_at.elapsed().as_secs() / HOOK_TIMEOUT_S);
     assert!(calls <= allowed, "{calls} calls, of which {allowed} are allowed");
 

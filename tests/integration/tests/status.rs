@@ -16,7 +16,8 @@ use crate::sessions::all_nodes_respond;
 pub(crate) const UPDATE_DELAY: Duration = Duration::from_millis(200);
 /// A user must be reported offline within this time of their last activity.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(6);
-/// One confirmation covers this many frames of `MESSAGES_PER_FRAME` messages.
+/// The number of frames, of `MESSAGES_PER_FRAME` messages each, that the test acknowledges with a
+/// single confirmation.
 const FRAMES: u64 = 4;
 const MESSAGES_PER_FRAME: u64 = 100;
 

@@ -9,7 +9,8 @@ use tests::{
     ChatConnection, Cluster, ExternalClient, PASSWORD, RestClient, cluster_test, jwt, now_ms,
 };
 
-/// An application with an API key. It administers through one node, and its users call another.
+/// An application with an API key. It sends its admin requests to one node, and its users call
+/// another node.
 struct App {
     backend: RestClient,
     front: RestClient,

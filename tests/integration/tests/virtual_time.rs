@@ -1,4 +1,5 @@
-//! What the other tests rely on: a seed repeats a run, and no panic goes unnoticed.
+//! Tests the guarantees of virtual time on which the other tests rely: the same seed reproduces a
+//! run, and no panic goes unnoticed.
 
 use std::sync::mpsc;
 use std::time::Duration;

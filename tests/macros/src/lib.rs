@@ -1,8 +1,8 @@
-//! The attribute of the tests in `tests/integration`.
+//! Provides the `#[cluster_test]` attribute for the tests in `tests/integration`.
 
 use proc_macro::{Delimiter, Group, TokenStream, TokenTree};
 
-/// Makes an `async fn` without arguments a test whose clusters run in virtual time.
+/// Turns an `async fn` without arguments into a test whose clusters run in virtual time.
 ///
 /// `async fn name() { … }` becomes `#[test] fn name() { tests::run(async || { … }) }`.
 #[proc_macro_attribute]

@@ -17,7 +17,7 @@ use super::counters::{self, Counters};
 use super::{PerfOptions, Result, target_dir};
 
 pub(super) const NODES: u16 = 3;
-/// The defaults, except for allowing the local webhook.
+/// The nodes' config. It keeps the defaults, except that it allows pushes to the local webhook.
 const CONFIG: &str = "[push]\nallow_plain = true\nallow_private = true\n";
 const POLLING: Polling = Polling::MEASUREMENT;
 /// Leadership counts as balanced once every node leads this many groups.
@@ -28,7 +28,7 @@ const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Measurement {
     /// The benchmark's JSON output.
     pub(super) output: Value,
-    /// What the nodes used within the benchmark's measurement window.
+    /// The resources that the nodes used within the benchmark's measurement window.
     pub(super) used: Counters,
 }
 
@@ -59,15 +59,16 @@ impl Cluster {
         Cluster::start_with(binary, options, |_| String::new())
     }
 
-    /// Like [`Self::start`], and adds `config(node)` to the configuration file of each node, counted
-    /// from 0. It may continue the `[listen]` section.
+    /// Like [`Self::start`], but adds `config(node)` to each node's configuration file. Nodes are
+    /// counted from 0. The added text may continue the `[listen]` section.
     pub(super) fn start_with(
         binary: &Path,
         options: &PerfOptions,
         config: impl Fn(u16) -> String,
     ) -> Result<Cluster> {
         let port_base = options.port_base;
-        // A run that is still active owns both these ports and the directory.
+        // Check that the port is free. If it is not, another run may still be active, and that run
+        // also uses the directory that is deleted below.
         TcpListener::bind(("127.0.0.1", port_base))
             .map_err(|error| format!("port {port_base}: {error}; choose another --port-base"))?;
         let dir = std::path::absolute(target_dir().join(format!("perf-{port_base}")))?;
@@ -78,7 +79,8 @@ impl Cluster {
         let (webhook_url, pushes) = start_webhook()?;
         let home = Home::create(binary, &dir, POLLING)?;
         let first = prepare_node(&home, port_base, 0, &config(0));
-        // One more node may join later.
+        // The join token admits `NODES` further nodes. That is one more than the loop below adds,
+        // so that another node can join later.
         let cluster = harness::Cluster::bootstrap(&home, first, NODES.into())?;
         let mut this = Cluster { cluster, webhook_url, pushes };
         for number in 1..NODES {
@@ -115,7 +117,8 @@ impl Cluster {
         Ok(created["key"].as_str().ok_or("no API key was printed")?.to_owned())
     }
 
-    /// Returns `arguments` and the options that connect to the cluster as its operator.
+    /// Returns `arguments`, extended with the options that connect the command to the cluster as
+    /// its operator.
     fn operator_args(&self, arguments: &str) -> Vec<String> {
         let arguments: Vec<&str> = arguments.split_whitespace().collect();
         self.cluster.operator_args(&arguments, &self.cluster.addresses())
@@ -164,7 +167,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until no node has had a message to expire for three seconds.
+    /// Waits until three seconds have passed in which no node had a message to expire.
     pub(super) fn wait_until_retention_is_idle(&self) -> Result<(), String> {
         POLLING.until("retention is idle", || {
             let metrics = self.metrics()?.concat();
@@ -178,7 +181,8 @@ impl Cluster {
             .until("a node is ready", || http::get(operations, "/readyz?shards=all").map(|_| true))
     }
 
-    /// Runs `synod bench`, and reads the nodes' counters at both ends of its measurement window.
+    /// Runs `synod bench`, and reads the nodes' counters at the start and at the end of its
+    /// measurement window.
     pub(super) fn bench(&self, arguments: &str, seconds: u32) -> Result<Measurement> {
         let mut command = self.cluster.home.command(&[]);
         command.args(self.bench_args(&format!("{arguments} --duration {seconds}s"))).arg("--json");

@@ -11,12 +11,14 @@ use super::Result;
 const TICKS_PER_SECOND: f64 = 100.0;
 const SECTOR_BYTES: f64 = 512.0;
 
-/// The counters of all nodes together: at one moment or, from [`Counters::since`], over an interval.
+/// The combined counters of all nodes. They describe one moment, or an interval if they were
+/// returned by [`Counters::since`].
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(super) struct Counters {
     /// User and system time, including that of threads that have exited.
     pub(super) cpu_seconds: f64,
-    /// Bytes written by any process to the block device with the data, if there is such a device.
+    /// The bytes that any process has written to the block device that holds the nodes' data.
+    /// `None` if the data is not on a block device.
     pub(super) device_bytes: Option<f64>,
     /// The largest `VmRSS` of one node.
     pub(super) resident_bytes: f64,
@@ -26,13 +28,14 @@ pub(super) struct Counters {
     pub(super) threads: BTreeMap<String, Thread>,
     /// The concatenated metrics of the nodes.
     pub(super) metrics: String,
-    /// The same at the start of the interval.
+    /// The concatenated metrics of the nodes at the start of the interval.
     pub(super) metrics_before: String,
 }
 
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(super) struct Thread {
-    /// The name without a trailing number, so that the threads of a pool share it.
+    /// The thread's name without its trailing number, so that all threads of a pool have the same
+    /// name.
     pub(super) name: String,
     pub(super) cpu_seconds: f64,
     /// Voluntary and involuntary context switches.
@@ -63,7 +66,8 @@ impl Counters {
         Ok(total)
     }
 
-    /// Returns the increase since `before`. Memory keeps its current value.
+    /// Returns how much each counter has increased since `before`. The memory fields keep their
+    /// current values instead.
     pub(super) fn since(&self, before: &Counters) -> Counters {
         let mut used = self.clone();
         used.cpu_seconds -= before.cpu_seconds;
@@ -78,7 +82,8 @@ impl Counters {
         used
     }
 
-    /// Returns how much the series of a metric have grown in the interval, or `None` if it has none.
+    /// Returns how much the sum of a metric's series has grown in the interval, or `None` if the
+    /// metric has no series.
     pub(super) fn increase(&self, name: &str) -> Option<f64> {
         Some(metric(&self.metrics, name)? - metric(&self.metrics_before, name).unwrap_or(0.0))
     }

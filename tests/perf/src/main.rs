@@ -1,5 +1,5 @@
-//! `cargo xtask perf`: runs `synod bench` against a local three-node cluster, and writes the results
-//! to `docs/performance.md` and `docs/performance.svg`. That page describes the method.
+//! `cargo xtask perf`: runs `synod bench` against a local three-node cluster, and writes the
+//! results to `docs/performance.md` and `docs/performance.svg`. That page describes the method.
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark needs real time and threads")]
 
@@ -24,11 +24,12 @@ use self::report::Results;
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
-/// The workload whose throughput is the top rate.
+/// The workload that determines the top rate, the throughput to which the loads of other workloads
+/// are scaled.
 const MANY_CLIENTS: &str = "send --clients 256";
 /// The offered loads of the plot, as multiples of the top rate.
 const CURVE_LOADS: [f64; 7] = [0.1, 0.25, 0.5, 0.75, 1.0, 1.5, 2.0];
-/// One round of filling the cluster.
+/// The `synod bench` arguments for one round of filling the cluster with messages.
 const FILL_ROUND: &str = "send --clients 256 --in-flight 8 --warmup 0s";
 const FILL_ROUND_SECONDS: u32 = 30;
 /// The sizes of the channels in the workload `channel`.
@@ -44,7 +45,7 @@ const CHANNEL_CONNECTED: u32 = 10_000;
 struct PerfOptions {
     /// Run only these workloads; by default, those up to `curve`.
     workloads: Vec<Workload>,
-    /// Measure this `synod` binary instead of that of `cargo xtask pgo`.
+    /// Measure this `synod` binary instead of the one that `cargo xtask pgo` builds.
     #[arg(long)]
     binary: Option<PathBuf>,
     /// Measure each workload, and each point of the plot, for this many seconds.
@@ -108,7 +109,7 @@ enum Workload {
     Channel,
     /// Mixed use with faults. Fails unless memory, descriptors and disk level off.
     Soak,
-    /// The mixed use that `cargo xtask pgo` records a profile of. Measures nothing.
+    /// Mixed use, during which `cargo xtask pgo` records a profile. Measures nothing.
     Train,
 }
 
@@ -156,7 +157,8 @@ fn measure(options: &PerfOptions) -> Result<()> {
         let results = run_workloads(&binary, options, &workloads)?;
         let text = results.to_markdown();
         println!("{text}");
-        // A partial run must not remove the other workloads' results from the page.
+        // Update the page only if all default workloads have run. Updating it after a partial run
+        // would remove the other workloads' results.
         if workloads == select(&[]) {
             update_page("results", &text)?;
             let svg = workspace_root().join("docs/performance.svg");
@@ -198,8 +200,8 @@ fn target_dir() -> PathBuf {
         .map_or_else(|| workspace_root().join("target"), PathBuf::from)
 }
 
-/// Returns the workloads that share one cluster: those in `named`, and `Many` if one of them needs
-/// the top rate.
+/// Returns the workloads to run on the shared cluster: those in `named` that do not need their own
+/// cluster, plus `Many` if one of them needs the top rate.
 fn select(named: &[Workload]) -> Vec<Workload> {
     let needs_top_rate = named.contains(&Workload::Search) || named.contains(&Workload::Curve);
     let is_selected = |workload: &Workload| match workload {

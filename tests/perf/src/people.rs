@@ -27,12 +27,14 @@ use crate::cluster::{Cluster, NODES};
 use crate::counters::Counters;
 use crate::{PerfOptions, Result};
 
-/// Each person has a conversation with this many of those after them, and as many of those before.
+/// The people are numbered. Each has a conversation with this many of the following people, and
+/// with as many of the preceding ones.
 const NEIGHBOURS: usize = 10;
 const BURST_MAX: usize = 4;
 /// The time between the messages of a burst.
 const TYPING_TIME: Duration = Duration::from_secs(2);
-/// Between two connections. A node accepts 200 a second from one address.
+/// The pause between opening two connections. A node accepts 200 connections a second from one
+/// address.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(4);
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 const TEXT: &str = "Could you look at the draft before tomorrow's meeting? The figures on page three have changed.";
@@ -40,7 +42,7 @@ const TEXT: &str = "Could you look at the draft before tomorrow's meeting? The f
 /// How many people there are, and how busy.
 #[derive(Clone, Copy)]
 pub(super) struct Population {
-    /// More than twice [`NEIGHBOURS`].
+    /// The number of people. It must be more than twice [`NEIGHBOURS`].
     pub(super) people: usize,
     /// The mean time between two bursts of one person.
     pub(super) pause: Duration,
@@ -48,12 +50,14 @@ pub(super) struct Population {
 }
 
 impl Population {
-    /// What is measured. A conversation is used about once in ten minutes.
+    /// The population that the workload measures. Each conversation is used about once in ten
+    /// minutes.
     const MEASURED: Self =
         Self { people: 3000, pause: Duration::from_secs(60), duration: Duration::from_secs(180) };
 }
 
-/// What the people have waited for, and what the nodes have spent meanwhile.
+/// The results of a run: how long the people had to wait, and which resources the nodes used
+/// meanwhile.
 pub(super) struct Usage {
     waits: Waits,
     used: Counters,
@@ -147,7 +151,8 @@ fn user_id(number: usize) -> String {
     format!("person{number}")
 }
 
-/// Gives every conversation one old message, so that the run creates none.
+/// Imports one old message into every conversation, so that all conversations already exist when
+/// the measurement starts.
 fn import_conversations(cluster: &Cluster, people: usize) -> Result<()> {
     let mut lines = String::new();
     for number in 0..people {
@@ -195,7 +200,8 @@ impl Person {
         let mut rng = ChaCha8Rng::seed_from_u64(self.number as u64);
         let mut sent = 0;
         loop {
-            // Exponential, so that the bursts of all people together arrive at a steady rate.
+            // The pauses are exponentially distributed, so that the bursts of all people together
+            // arrive at a steady rate.
             let pause = population.pause.mul_f64(-(1.0 - rng.random::<f64>()).ln());
             self.listen_until(end.min(Instant::now() + pause)).await?;
             if Instant::now() >= end {
@@ -215,7 +221,7 @@ impl Person {
         }
     }
 
-    /// Returns how long the first page took.
+    /// Requests the first page of the conversation list, and returns how long that took.
     async fn open_list(&self) -> Result<Duration> {
         let (node, authorization) = (self.node, self.authorization.clone());
         let started = Instant::now();
@@ -231,7 +237,7 @@ impl Person {
         Ok(started.elapsed())
     }
 
-    /// Returns how long the acknowledgement took.
+    /// Sends a message to `peer`, and returns how long its acknowledgement took.
     async fn send(&mut self, peer: &str, id: &str) -> Result<Duration> {
         let started = Instant::now();
         self.write(json!({ "receiverId": peer, "messageId": id, "messageText": TEXT })).await?;
@@ -255,7 +261,8 @@ impl Person {
         }
     }
 
-    /// Confirms the messages of others in `frame` as read. Returns all of its items.
+    /// Confirms as read the messages in `frame` that other people have sent. Returns all items of
+    /// the frame.
     async fn confirm_messages(&mut self, frame: Message) -> Result<Vec<Value>> {
         let Message::Text(text) = frame else { return Ok(Vec::new()) };
         let Value::Array(items) = serde_json::from_str::<Value>(&text)?["payload"].take() else {

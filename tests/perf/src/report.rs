@@ -7,7 +7,8 @@ use super::Workload;
 use super::cluster::{Measurement, NODES};
 use super::plot::Point;
 
-/// The histograms that time the stages of a message, and the factor from their unit to the title's.
+/// The histograms that time the stages of a message. Each has a factor that converts the
+/// histogram's unit to the unit in its title.
 const STAGES: [(&str, &str, f64); 5] = [
     ("Frame received to acknowledgement, ms", "synod_ack_seconds", 1e3),
     ("Entry proposed to applied, ms", "raft_commit_seconds", 1e3),
@@ -92,7 +93,8 @@ impl Results {
         text
     }
 
-    /// The cost of a message by stage, for the closed loops that differ only in their clients.
+    /// Formats the cost of a message by stage, for the closed-loop workloads that differ only in
+    /// their number of clients.
     fn stages(&self) -> String {
         let selected = self.rows.iter().filter(|(workload, ..)| *workload <= Workload::Many);
         let (titles, runs): (Vec<&str>, Vec<&Measurement>) =
@@ -119,7 +121,8 @@ impl Results {
     }
 }
 
-/// Formats the workload `fill`, from the runs before and after `stored` messages.
+/// Formats the results of the workload `fill`. They come from one run before and one run after the
+/// cluster was filled with `stored` messages.
 pub(super) fn fill_markdown(
     conditions: &str,
     empty: &Measurement,
@@ -161,7 +164,8 @@ fn row(title: &str, run: &Measurement) -> Vec<String> {
     ]
 }
 
-/// Formats p50 and p99 of the histogram at `pointer`, whose number of values is at `count`.
+/// Formats p50 and p99 of a histogram in the benchmark's output. `pointer` is the JSON pointer of
+/// the histogram, and `count` is the JSON pointer of its number of values.
 fn quantiles(run: &Measurement, pointer: &str, count: &str) -> String {
     let has_values = run.number(count) > Some(0.0);
     let quantile = |name| number(run.number(&format!("{pointer}/{name}")).filter(|_| has_values));

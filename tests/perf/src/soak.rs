@@ -1,11 +1,12 @@
-//! The workload `soak`: an hour of mixed use, with a fault every few minutes. It fails unless memory,
-//! descriptors and disk level off.
+//! The workload `soak`: an hour of mixed use, with a fault every few minutes. It fails unless the
+//! use of memory, file descriptors and disk space levels off.
 //!
-//! Retention, erasure and backups run with periods of minutes instead of days, so that the hour has
-//! many of each. In that hour the first node is only paused, because a restart would hide a leak.
+//! Retention, erasure and backups run with periods of minutes instead of days, so that each runs
+//! many times in the hour. During that hour the first node is only paused and never restarted,
+//! because a restart would hide a leak.
 //!
-//! The hour starts with more data than the block cache holds, so that the first backup fills that
-//! cache, and its filling cannot explain later growth.
+//! The hour starts with more data than the block cache holds. The first backup therefore fills that
+//! cache, and any later memory growth cannot be due to the cache filling up.
 
 mod usage;
 mod users;
@@ -27,7 +28,8 @@ const CONFIG: &str = "[storage]\nerase_within_seconds = 480\n\
                       [backup]\nevery_seconds = 240\nkeep = 2\n\
                       [assets]\nsweep_seconds = 60\nunsent_seconds = 120\n";
 const SETTINGS: &str = "settings set message_retention=300 event_retention=300";
-/// Expired messages that are stored before the hour starts: about 90 MiB, against a cache of 64.
+/// The number of messages that are stored, and left to expire, before the hour starts. They take
+/// about 90 MiB, while the block cache holds 64 MiB.
 const PRELOAD_MESSAGES: f64 = 400_000.0;
 const PRELOAD_SETTINGS: &str = "settings set message_retention=10 event_retention=10";
 const PRELOAD_ROUND_SECONDS: u32 = 20;
@@ -35,7 +37,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// A fault starts every three minutes, and lasts for two samples.
 const SAMPLES_PER_FAULT: u32 = 18;
 const FAULT_SAMPLES: u32 = 2;
-/// The faults in turn, each with its node, counted from 0.
+/// The faults that are injected in turn. Each comes with the node that it affects, counted from 0.
 const FAULTS: [(Fault, usize); 5] =
     [(Fault::Kill, 1), (Fault::Pause, 0), (Fault::Stop, 2), (Fault::Pause, 1), (Fault::Kill, 2)];
 
@@ -53,7 +55,8 @@ pub(super) fn run(binary: &Path, options: &PerfOptions) -> Result<()> {
     let mut cluster = Cluster::start_with(binary, options, config)?;
     preload(&cluster)?;
     cluster.run(SETTINGS)?;
-    // Otherwise a leak could fill the memory that the preload has left free in the first node.
+    // Restart the first node. Otherwise it would keep memory that was freed after the preload, and
+    // a leak could fill that memory unnoticed.
     cluster.restart_one_node()?;
     let preload_pushes = cluster.pushes_received();
     let users = Users::start(&cluster, (0..NODES).map(plain).collect())?;

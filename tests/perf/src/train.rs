@@ -1,8 +1,8 @@
-//! The workload `train`: the mixed use that `cargo xtask pgo` records a profile of
+//! The workload `train`: mixed use, during which `cargo xtask pgo` records a profile
 //! (`docs/decisions/0101-profile-guided-optimisation.md`).
 //!
-//! Code that never runs here is optimised for size, so breadth matters more than rate. Only a process
-//! that exits cleanly writes its profile.
+//! Code that never runs here is optimised for size, so covering many code paths matters more than a
+//! high request rate. A process writes its profile only if it exits cleanly.
 
 mod json_users;
 
@@ -38,7 +38,8 @@ pub(super) fn run(binary: &Path, options: &PerfOptions) -> Result<()> {
     let config = |node| format!("plain = \"{}\"\n", options.plain_address(node));
     let mut cluster = Cluster::start_with(binary, options, config)?;
     let key = cluster.create_api_key("train")?;
-    // Throughout, these use the other transports, files, search and push notifications.
+    // These users run during the whole workload. They exercise the other transports, files, search
+    // and push notifications.
     let users = Users::start(&cluster, plain[..NODES.into()].to_vec())?;
     let round = Duration::from_secs(options.seconds.into());
     for clients in JSON_CLIENTS {
@@ -52,7 +53,8 @@ pub(super) fn run(binary: &Path, options: &PerfOptions) -> Result<()> {
     }
     import(&cluster)?;
     cluster.run("backup now")?;
-    // A fourth node receives snapshots, and then every node queries shards that it does not hold.
+    // Add a fourth node. This exercises snapshot transfers, and afterwards every node has to query
+    // some shards that it does not hold.
     cluster.add_node(options, &config(NODES))?;
     json_users::run(&plain, &key, JSON_CLIENTS[1], round)?;
     cluster.bench_output(&format!("{} {timing}", BENCHMARKS[2]))?;

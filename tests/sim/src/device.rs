@@ -46,15 +46,16 @@ const PING_INTERVAL: Time = 1500 * MS;
 const IDLE_TIMEOUT: Time = 5 * SECOND;
 /// A device's connection ids start at its index times this value.
 pub(crate) const CONN_ID_STRIDE: u64 = 1_000_000;
-/// Offset within that range for the ids of a device's second connection.
+/// The ids of a device's second connection start at this offset within the device's range of
+/// connection ids.
 const SECOND_CONN_ID_OFFSET: u64 = CONN_ID_STRIDE / 2;
 /// Index of the user who creates all groups.
 const GROUP_OWNER: usize = 0;
-/// Each device is a separate observer of cursors. Observer ids start here, above all process
-/// numbers.
+/// The history records each device as a separate observer of cursors. The ids of these observers
+/// start at this value, which is above all process numbers.
 const OBSERVER_ID_BASE: u32 = 1 << 29;
 
-/// The destination of a lane.
+/// The destination of a send lane, which is a device's send queue for one conversation.
 #[derive(Clone, Debug)]
 pub(crate) enum Recipient {
     User(UserId),
@@ -94,7 +95,8 @@ struct ReadRequest {
     level: ReadLevel,
     after: u64,
     requested_at: Time,
-    /// The highest seq that the connection had shown by then.
+    /// The highest seq that the device had seen on this connection when it sent the request, either
+    /// in a delivery or in the result of a read.
     shown_before: u64,
 }
 
@@ -116,14 +118,15 @@ pub(crate) struct DeviceContext<'a> {
     pub(crate) workload_active: bool,
 }
 
-/// Choices that a scripted scenario makes for a device.
+/// Settings with which a scripted scenario overrides a device's usual behaviour.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Overrides {
     /// The only node that the device connects to.
     pub(crate) node: Option<usize>,
     /// The device sends no confirmations.
     pub(crate) withholds_confirmations: bool,
-    /// The device relies on order numbers alone.
+    /// The device's sends do not name their predecessor message, so it relies on order numbers
+    /// alone.
     pub(crate) omits_predecessors: bool,
     /// The device restarts only when the scenario says so.
     pub(crate) scripted_restarts: bool,
@@ -144,13 +147,14 @@ pub(crate) struct Device {
     conn_counter: u64,
     next_attempt: Time,
     pub(crate) offline_until: Time,
-    /// When the device next goes offline, in runs where devices do.
+    /// When the device next goes offline. Only used in runs whose settings let devices go offline.
     next_offline_at: Time,
     pub(crate) lanes: Vec<SendLane>,
     progress: BTreeMap<ConversationId, DeliveryProgress>,
     /// The highest delivery status received per conversation: (delivered, read).
     highest_status: BTreeMap<ConversationId, (u64, u64)>,
-    /// The highest seq that the current connection has delivered or read, per conversation.
+    /// The highest seq that the device has seen on the current connection, in a delivery or in the
+    /// result of a read, per conversation.
     shown_seqs: BTreeMap<ConversationRef, u64>,
     pending_read: Option<PendingRequest<ReadRequest>>,
     pending_confirm: Option<PendingRequest<ConfirmRequest>>,
@@ -595,7 +599,7 @@ impl Device {
         }
     }
 
-    /// Completes all unacknowledged sends with an unknown outcome.
+    /// Records all unacknowledged sends in the history as having an unknown outcome.
     pub(crate) fn abandon_sends(&mut self, ctx: &mut DeviceContext<'_>) {
         let now = ctx.now;
         let device_ref = self.device_ref;
@@ -604,7 +608,8 @@ impl Device {
         }
     }
 
-    /// Records that the device has drained, so the checkers may require complete delivery.
+    /// Records in the history that the device has caught up and waits for no response. The checkers
+    /// may then require that everything was delivered to it.
     pub(crate) fn record_final_catch_up(&self, ctx: &mut DeviceContext<'_>) {
         if let Some(conn) = self.conn {
             let conn_number = self.conn_number(conn.id);
@@ -621,7 +626,7 @@ impl Device {
     }
 }
 
-/// What scripted scenarios observe.
+/// Accessors through which scripted scenarios observe a device.
 #[cfg(test)]
 impl Device {
     /// The id of the device's connection, once the node has welcomed it.
@@ -629,7 +634,7 @@ impl Device {
         self.conn.filter(|conn| conn.welcomed).map(|conn| conn.id)
     }
 
-    /// The last sequence number that was delivered to it in a conversation.
+    /// The last sequence number that was delivered to the device in a conversation.
     pub(crate) fn received(&self, id: ConversationId) -> u64 {
         self.progress.get(&id).map_or(0, |progress| progress.received)
     }
@@ -639,7 +644,7 @@ impl Device {
         self.highest_status.get(&id).map_or(0, |status| status.0)
     }
 
-    /// The sequence number of its last acknowledged message to its first peer.
+    /// The sequence number of the device's last acknowledged message to its first peer.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.lanes[0].last_seq
     }

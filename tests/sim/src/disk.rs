@@ -2,9 +2,10 @@
 //!
 //! [`MemoryDisk`] models process kills, power loss (a random part of the unsynced data survives,
 //! with torn sectors), directory entries that are durable only after a directory fsync, fsyncs that
-//! fail and later succeed, and a full disk. This module adds misdirected writes and bit flips. It
-//! also tracks what the journal's invariants are checked against: failed fsyncs, the offsets of the
-//! last writes, and what recovery would find.
+//! fail and later succeed, and a full disk. This module adds misdirected writes and bit flips.
+//!
+//! It also tracks the facts needed to check the journal's invariants: failed fsyncs, the offsets of
+//! the last writes, and what recovery would find.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -94,15 +95,16 @@ impl SimDisk {
         self.clear_pending_faults();
     }
 
-    /// Keeps faults armed for one incarnation from hitting the next.
+    /// Clears the faults that have not fired yet, so that they do not hit the node after its
+    /// restart.
     fn clear_pending_faults(&self) {
         let mut faults = self.faults.lock();
         faults.writes_to_misdirect = 0;
         faults.syncs_to_fail = 0;
     }
 
-    /// Fails every write operation after the next `operations`, as if the machine had stopped
-    /// there.
+    /// Lets the next `operations` write operations succeed and fails all later ones, as if the
+    /// machine had stopped at that point.
     pub(crate) fn stop_after(&self, operations: u64) {
         self.memory.stop_after(operations);
     }
@@ -138,7 +140,8 @@ impl SimDisk {
             self.memory.list().ok()?.into_iter().filter(|name| name.ends_with(".segment"));
         let mut faults = self.faults.lock();
         let written = |name: &String| {
-            // Stay before the last two writes: recovery may truncate either as a torn tail.
+            // Only damage bytes before the last two writes, because recovery may truncate either of
+            // those writes as a torn tail.
             let before = faults.last_writes.get(faults.file_ids.get(name)?)?[1];
             (before > HEADER_BYTES).then(|| (name.clone(), before))
         };
@@ -197,7 +200,8 @@ impl SimDisk {
         let mut faults = self.faults.lock();
         let name = faults.rng.pick(&files).clone();
         let contents = self.memory.contents(&name).ok()?;
-        // Only in the written part: the rest of a segment is zeros that are never read.
+        // Flip a bit only in the written part of the file. The rest of a segment consists of zeros
+        // that are never read.
         let used = contents.iter().rposition(|byte| *byte != 0)? as u64 + 1;
         let offset = faults.rng.below(used);
         let mask = 1 << faults.rng.below(8);

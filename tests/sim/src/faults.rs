@@ -1,5 +1,5 @@
-//! The fault schedule of a run. Faults and their times are drawn before the run starts, so that it
-//! can be repeated with some of them left out.
+//! Draws the fault schedule of a run. The faults and their times are drawn before the run starts,
+//! so that the run can be repeated with some of them left out.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -28,8 +28,8 @@ pub(crate) enum Fault {
     BlockedPort(usize),
     /// Each node reaches only its neighbours in a ring.
     Ring,
-    /// Messages are lost, duplicated and reordered (each per mille), and delayed by up to
-    /// `extra_delay`.
+    /// Messages are lost, duplicated and reordered with the given probabilities (per mille), and
+    /// are delayed by up to `extra_delay`.
     FlakyNetwork { loss: u64, duplicated: u64, reordered: u64, extra_delay: Time },
     /// The node's disk is slower by this factor.
     SlowDisk(usize, u64),
@@ -51,8 +51,8 @@ pub(crate) enum Fault {
     CorruptEarlierBatch(usize),
     /// The node is killed, a bit flips in its journal's last batch, and it restarts.
     CorruptLastBatch(usize),
-    /// A table file of each node is damaged. With `kills`, the nodes are down until the fault ends,
-    /// and so lose their caches.
+    /// A table file on each of these nodes is damaged. If `kills` is set, the nodes are also killed
+    /// and stay down until the fault ends, so that no cache hides the damage.
     DamageTables { nodes: Vec<usize>, damage: TableDamage, kills: bool },
     /// When the fault ends, the node restarts with the tables that it had when the fault began.
     OlderTables(usize),
@@ -67,8 +67,8 @@ pub(crate) enum Fault {
     /// The Raft lane to and from the node drops everything. Other lanes and liveness heartbeats get
     /// through.
     StallRaftLane(usize),
-    /// A shard is split in half. The number selects the shard, and the half that becomes the new
-    /// one.
+    /// A shard is split in half. The number selects which shard is split, and which half becomes
+    /// the new shard.
     SplitShard(u64),
     /// A shard is moved to other nodes, as soon as that is possible while the fault lasts.
     MoveShard(ShardMove),
@@ -79,8 +79,8 @@ pub(crate) enum Fault {
 pub(crate) enum ShardMove {
     /// One to three replicas of any shard move.
     Away(u64),
-    /// The shard that was last asked to move returns to the nodes that it had before. This
-    /// redirects that move if it is unfinished.
+    /// The shard that was most recently asked to move returns to its previous nodes. If that move
+    /// is still in progress, it is redirected.
     Back,
     /// One half of the latest split moves, as soon as no split is in progress.
     AfterSplit(u64),
@@ -141,7 +141,8 @@ impl Fault {
             Self::Partition(part) => (0..nodes).filter(|node| !part.contains(node)).collect(),
             Self::OneWayPartition { node, .. } => vec![*node],
             Self::Bridge(one, _) => vec![*one],
-            // The replicas of a shard need not be neighbours.
+            // With partial replication, a shard's replicas may not be neighbours in the ring, so
+            // every node counts as faulty.
             Self::Ring if settings.is_partially_replicated() => (0..nodes).collect(),
             Self::Ring => Vec::new(),
             Self::FullDisk(node)
@@ -167,7 +168,8 @@ impl Fault {
         }
     }
 
-    /// Returns whether the fault can make `node` exit by itself. Damage to its tables must not.
+    /// Returns whether the fault may make `node` exit by itself. Damage to a node's tables must
+    /// never make it exit.
     pub(crate) fn may_stop(&self, node: usize) -> bool {
         match self {
             Self::FullDisk(target)
@@ -225,7 +227,8 @@ pub(crate) fn draw_schedule(settings: &Settings, rng: &mut SeededRng) -> Vec<Sch
         let fault = random_fault(settings, rng, *rng.clone().pick(&kinds));
         let mut duration = rng.skewed(100 * MS, 5 * SECOND);
         if let Fault::StallRaftLane(_) = fault {
-            // The stall has no effect until the election timeout has passed.
+            // A stalled Raft lane has no effect until the election timeout has passed, so make this
+            // fault last longer.
             duration += 2 * settings.election.1.as_millis() as Time * MS;
         }
         let next = ScheduledFault { at, duration, fault };
@@ -255,8 +258,11 @@ const SHARD_MOVES_MAX: u64 = 3;
 /// How long a move waits for a leader of the metadata group, and for splits to finish.
 const MOVE_TIMEOUT: Time = 5 * SECOND;
 
-/// Draws shard moves for the runs with faults that have more nodes than replicas. Half of the moves
-/// are undone, some before they end. In half of the runs a shard is split and then moved at once.
+/// Draws shard moves, for runs that have faults and in which there are more nodes than replicas per
+/// shard.
+///
+/// Half of the moves are undone, some of them before they have finished. In half of the runs, a
+/// shard is split and then moved at once.
 pub(crate) fn draw_shard_moves(settings: &Settings, rng: &mut SeededRng) -> Vec<ScheduledFault> {
     if settings.fault_mode == FaultMode::NoFaults || !settings.is_partially_replicated() {
         return Vec::new();
@@ -279,9 +285,12 @@ pub(crate) fn draw_shard_moves(settings: &Settings, rng: &mut SeededRng) -> Vec<
     planned
 }
 
-/// Draws, in half of the runs that may lose their quorum, the hardest case for one damaged disk: a
-/// minority falls behind, the majority crashes, the last batch of one of its nodes is damaged, and
-/// that node restarts together with the minority, before the nodes that have everything.
+/// Draws the hardest scenario for a single damaged disk, in half of the runs that may lose their
+/// quorum.
+///
+/// First a minority of the nodes falls behind. Then the majority crashes, and the last journal
+/// batch of one of its nodes is damaged. That node restarts together with the minority, before the
+/// nodes that still have every entry.
 pub(crate) fn draw_damaged_majority_crash(
     settings: &Settings,
     planned: &[ScheduledFault],
@@ -293,7 +302,8 @@ pub(crate) fn draw_damaged_majority_crash(
     {
         return Vec::new();
     }
-    // A disk that is damaged anyway, if there is one, so that they remain a minority.
+    // If another fault already damages a node's disk, choose that node, so that the nodes with
+    // damaged disks remain a minority.
     let damaging = planned.iter().filter(|planned| planned.fault.corrupts_disk());
     let damaged = damaging.flat_map(|planned| planned.fault.affected_nodes(settings)).next();
     let victim = damaged.unwrap_or_else(|| rng.index(settings.nodes));
@@ -311,8 +321,11 @@ pub(crate) fn draw_damaged_majority_crash(
     ]
 }
 
-/// Draws, in half of the runs that may lose their quorum, a leader that is replaced without knowing
-/// it: a node takes over all groups, then its Raft lane stalls while its peers still seem alive.
+/// Draws a scenario in which a leader is replaced without noticing, in half of the runs that may
+/// lose their quorum.
+///
+/// One node takes over the leadership of all groups. Then its Raft lane stalls, while its peers
+/// still seem alive to it.
 pub(crate) fn draw_deposed_leader(settings: &Settings, rng: &mut SeededRng) -> Vec<ScheduledFault> {
     if settings.fault_mode != FaultMode::Unrestricted
         || settings.minority() == 0
@@ -329,8 +342,8 @@ pub(crate) fn draw_deposed_leader(settings: &Settings, rng: &mut SeededRng) -> V
     ]
 }
 
-/// Draws a blocked port or a hung disk for a quarter of the runs with faults, if their fault mode
-/// allows one more.
+/// Draws a blocked port or a hung disk for a quarter of the runs with faults, provided that the
+/// run's fault mode allows one more fault.
 pub(crate) fn draw_partial_failure(
     settings: &Settings,
     planned: &[ScheduledFault],
@@ -351,10 +364,11 @@ pub(crate) fn draw_partial_failure(
 
 const TABLE_FAULTS_MAX: u64 = 4;
 
-/// Draws damage to the tables for most runs with faults that use the shipped engine.
+/// Draws damage to the tables, for most of the runs that have faults and use the shipped engine.
 ///
-/// A row is safe only while it has a good copy, and damage can stay unnoticed for the whole run. So
-/// the nodes with damaged tables and those with a damaged journal are together a minority.
+/// A row is safe only while some replica has a good copy, and damage can stay unnoticed for the
+/// whole run. Therefore the nodes with damaged tables and the nodes with a damaged journal must
+/// together be a minority.
 pub(crate) fn draw_table_damage(
     settings: &Settings,
     planned: &[ScheduledFault],
@@ -376,7 +390,8 @@ pub(crate) fn draw_table_damage(
         let at = rng.below(settings.fault_phase);
         let duration = rng.between(100 * MS, 5 * SECOND);
         let mut next = ScheduledFault { at, duration, fault: random_table_fault(&victims, rng) };
-        // If the run must keep its quorum and another node is faulty by then, this one keeps running.
+        // If the run must keep its quorum and another node is already faulty at that time, damage
+        // the tables without killing the node.
         if !is_allowed(settings, planned, &next, &mut BTreeSet::new()) {
             let Fault::DamageTables { kills, .. } = &mut next.fault else { continue };
             *kills = false;
@@ -417,8 +432,8 @@ fn is_allowed(
 ) -> bool {
     let affected = next.fault.affected_nodes(settings);
     if next.fault.corrupts_disk() {
-        // No guarantee holds if the disks of more than a minority of a shard's replicas can be
-        // corrupted.
+        // The cluster guarantees nothing if more than a minority of a shard's replicas have
+        // corrupted disks, so refuse a fault that could cause that.
         damaged.extend(&affected);
         if damaged.len() > settings.minority() {
             damaged.retain(|node| !affected.contains(node));
@@ -428,7 +443,8 @@ fn is_allowed(
     if settings.fault_mode == FaultMode::Unrestricted {
         return true;
     }
-    // A node needs some time to recover after a fault ends.
+    // A node needs some time to recover after a fault ends, so it counts as faulty for a little
+    // longer.
     let recovered_at = |other: &ScheduledFault| other.at + other.duration + 2 * SECOND;
     let mut faulty: BTreeSet<usize> = planned
         .iter()
@@ -489,8 +505,8 @@ fn random_crash_point(rng: &mut SeededRng) -> u64 {
     if rng.chance(500) { 0 } else { rng.between(1, 12) }
 }
 
-/// Draws the nodes to hit: usually one, otherwise up to a minority, or up to all if the run may
-/// lose its quorum.
+/// Draws the nodes that a fault affects. Usually that is one node. Otherwise it is up to a minority
+/// of the nodes, or up to all of them if the run may lose its quorum.
 fn random_victims(settings: &Settings, rng: &mut SeededRng) -> Vec<usize> {
     let count_max = match settings.fault_mode {
         FaultMode::Unrestricted => settings.nodes,

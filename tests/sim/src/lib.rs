@@ -1,6 +1,6 @@
 //! Deterministic simulation of a whole cluster on a virtual clock, network and disk, from one seed.
 //!
-//! A run is a function of its [`Plan`]. The nodes are production code, embedded through
+//! A run is fully determined by its [`Plan`]. The nodes are production code, embedded through
 //! `node::Host`. The simulator supplies the clock, the network, the disks, the clients and all
 //! randomness. Each run records a history, which the `checkers` crate analyses just as it does the
 //! histories of real processes.
@@ -48,5 +48,6 @@ pub fn init() {
     let _ = run(&Plan { seed: WARM_UP_SEED, fault_phase_ms: 1000, ..Plan::default() }, false);
 }
 
-/// A seed with three nodes, groups and message operations.
+/// The seed of the warm-up run. It produces a run with three nodes, chat groups and message
+/// operations.
 const WARM_UP_SEED: u64 = 79;

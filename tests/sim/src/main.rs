@@ -104,7 +104,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns a random seed that is short enough to type, from a range in which sweeps rarely overlap.
+/// Returns a random seed that is short enough to type. The range is still large enough that two
+/// sweeps rarely cover the same seeds.
 fn new_seed() -> u64 {
     SystemEntropy.next_u64() % 1_000_000_000_000
 }

@@ -32,7 +32,8 @@ pub(crate) const SECOND: Time = 1000 * MS;
 pub(crate) const HEARTBEAT_INTERVAL: Time = 100 * MS;
 /// A peer is considered dead after this long without a heartbeat, as in the real peer transport.
 const DEAD_AFTER: Time = 400 * MS;
-/// Likewise if the connections of only one of the two nodes work.
+/// A peer is considered dead after this long if only one of the two nodes can open connections to
+/// the other.
 const ONE_WAY_DEAD_AFTER: Time = 5 * DEAD_AFTER;
 
 /// An event that is delivered to a node.
@@ -148,7 +149,7 @@ pub(crate) struct NetworkState {
     /// The nodes that accept no connections from peers, but can still open their own.
     pub(crate) blocked_ports: BTreeSet<usize>,
     /// For each node, the peers that its process knows. As in the real transport, a node neither
-    /// dials nor accepts any other.
+    /// dials an unknown peer nor accepts a connection from one.
     pub(crate) known_peers: Vec<BTreeSet<usize>>,
     /// Connections that have lost a message. Like a real stream, they deliver nothing afterwards.
     broken_conns: BTreeSet<u64>,
@@ -175,7 +176,7 @@ pub(crate) struct SimNetwork(pub(crate) Arc<Mutex<NetworkState>>);
 const TO_DEVICE_LANE: u8 = 10;
 const FROM_DEVICE_LANE: u8 = 11;
 const HEARTBEAT_LANE: u8 = 12;
-/// Responses travel on this lane number plus that of their request.
+/// A response travels on the lane whose number is this value plus the lane number of its request.
 const RESPONSE_LANE_BASE: u8 = 20;
 
 fn lane_number(lane: Lane) -> u8 {
@@ -255,8 +256,10 @@ impl SimNetwork {
         }
         let number = lane_number(lane);
         let times = state.delivery_times(from, to, number);
-        // The real transport delivers a call at most once. A command runs twice only if its caller
-        // repeats it after a lost connection, so no copy's refusal may pass for the call's outcome.
+        // Simulate a duplicate the way it happens in production. The real transport delivers a call
+        // at most once, so a command runs twice only if its caller repeats it after a lost
+        // connection. Therefore report the call as lost. Otherwise the caller might see the refusal
+        // of one copy and take it for the outcome of the call, although the other copy succeeded.
         if times.len() > 1 && lane == Lane::Forward {
             state.push(times[0], Event::Response { to: from, call, result: Err(PeerError::Lost) });
         }
@@ -356,7 +359,7 @@ impl SimNetwork {
         sender.send(Ok(chunk)).is_ok()
     }
 
-    /// Ends a transfer's stream of chunks. Unless it is complete, the receiver gets an error.
+    /// Ends a transfer's stream of chunks. If `is_complete` is false, the receiver gets an error.
     pub(crate) fn finish_transfer(&self, call: u64, is_complete: bool) {
         let stream = self.0.lock().streams.remove(&call);
         if let (Some((_, _, sender)), false) = (stream, is_complete) {
@@ -418,7 +421,7 @@ impl SimNetwork {
         *last = until.max(*last);
     }
 
-    /// The first event in flight that `select` maps to a value.
+    /// Applies `select` to the events in flight, and returns the first value that it yields.
     #[cfg(test)]
     pub(crate) fn find<T>(&self, select: impl Fn(&Event) -> Option<T>) -> Option<T> {
         self.0.lock().queue.values().find_map(select)
@@ -486,8 +489,8 @@ impl SimNetwork {
         }
     }
 
-    /// Fails the calls of a node whose process has ended. With `resets`, the peers that it can
-    /// reach notice at once, as from a connection reset.
+    /// Fails the calls of a node whose process has ended. If `resets` is set, the peers that the
+    /// node can reach notice its exit at once, as they would from a connection reset.
     pub(crate) fn on_process_exit(&self, node: usize, resets: bool) {
         let mut state = self.0.lock();
         let nodes = state.nodes;

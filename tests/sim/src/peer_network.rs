@@ -16,7 +16,8 @@ use crate::network::SimNetwork;
 
 /// The time that each chunk of a bulk transfer takes.
 const CHUNK_DELAY: Duration = Duration::from_millis(2);
-/// Matches production, where a lane pings every two seconds and waits two more for the reply.
+/// The timeout of a bulk transfer. It matches production, where a lane pings every two seconds and
+/// waits two more for the reply.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// One node's access to its peers. Node ids start at 1; the simulated network indexes nodes from 0.

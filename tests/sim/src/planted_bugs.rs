@@ -5,13 +5,13 @@
 //! own invariants, diverged replicas, a node that does not restart, or an assertion in openraft.
 //! Other violations do not count.
 
-/// Pairs of a bug name from `planted::BUGS` and its signatures. A violation must contain one of
-/// them.
+/// Pairs of a bug name from `planted::BUGS` and that bug's signatures. A bug counts as caught if a
+/// violation contains one of its signatures.
 pub const PLANTED_BUG_SIGNATURES: &[(&str, &[&str])] = &[
     ("ack_before_fsync", &["exactly_once: lost"]),
     ("failed_fsync_ignored", &["fsync: "]),
-    // A segment whose directory entry was lost is missing at startup. The node refuses to start,
-    // and so may a majority.
+    // With this bug, a segment's directory entry can be lost, so that the segment is missing at
+    // startup. The node then refuses to start, and this can happen to a majority of the nodes.
     ("segment_without_dir_sync", &["exactly_once: lost", "liveness: not drained"]),
     ("recovery_without_fsync", &["adopted: "]),
     ("corruption_as_torn_tail", &["damage: "]),
@@ -71,7 +71,7 @@ pub const PLANTED_BUG_SIGNATURES: &[(&str, &[&str])] = &[
     ("stale_members_accepted", &["keys: "]),
     ("retry_ignores_order", &["session: overtaken"]),
     ("predecessor_ignored", &["session: nonmonotonic-writes"]),
-    // A deletion does not erase an edit that it does not know about.
+    // With this bug, a later deletion does not know about the edit, and so does not erase it.
     ("edit_not_stored", &["changes: undone-edit", "changes: unerased"]),
     ("deleted_content_retained", &["changes: unerased"]),
     ("history_omits_edits", &["changes: undone:"]),
@@ -107,7 +107,8 @@ mod tests {
         }
         let caught = |name: &str| PLANTED_BUG_SIGNATURES.iter().any(|(caught, _)| *caught == name);
         let unlisted = planted::BUGS.iter().map(|bug| bug.name).filter(|name| !caught(name));
-        // This one needs more load than a run has, so a test of the `raft` crate catches it.
+        // This bug shows only under more load than a simulated run has, so a test in the `raft`
+        // crate catches it instead.
         assert_eq!(Vec::from_iter(unlisted), ["snapshot_log_not_held"]);
     }
 }

@@ -1,8 +1,9 @@
-//! A client that does only what a script tells it to, and keeps the frames that it receives.
+//! A simulated client that does only what a script tells it to, and keeps the frames that it
+//! receives.
 //!
 //! Unlike a [`Device`](crate::device::Device), a probe never reconnects, reads or confirms by
-//! itself, so nothing that it does can make up for a frame that a node failed to send. Its
-//! operations are not in the history: the script checks them.
+//! itself. So if a node fails to send a frame, the probe cannot hide that by getting the data in
+//! another way. A probe's operations are not recorded in the history: the script checks them.
 
 use bytes::Bytes;
 use chat::{ConversationId, UserId};
@@ -14,7 +15,7 @@ use crate::network::{DeviceEvent, MS, NodeEvent, SimNetwork, Time};
 use crate::run_log::RunLog;
 use crate::server::client_requests::ClientRequest;
 
-/// On the network, probes have the device indexes from this one on.
+/// The first device index that probes use on the simulated network.
 pub(crate) const PROBE_INDEX_BASE: usize = 2000;
 const PING_INTERVAL: Time = 1500 * MS;
 
@@ -26,7 +27,8 @@ struct ProbeConnection {
     last_ping: Time,
 }
 
-/// One device with at most one connection and one REST request.
+/// A scripted client. It acts as one device, with at most one connection and one REST request at a
+/// time.
 pub(crate) struct Probe {
     index: usize,
     network: SimNetwork,
@@ -73,7 +75,7 @@ impl Probe {
         self.counter
     }
 
-    /// Returns the incarnation of `node` that the request is for.
+    /// Sends a request to `node`, and returns the node's incarnation to which it is addressed.
     fn send_request(&self, node: usize, request: ClientRequest) -> u64 {
         let incarnation = self.network.0.lock().incarnations[node];
         self.network.send_to_node(self.index, node, incarnation, NodeEvent::Client(request));
@@ -89,7 +91,7 @@ impl Probe {
         );
     }
 
-    /// Sends a REST request, and gives up the previous one.
+    /// Sends a REST request. The response to any earlier request is ignored from now on.
     pub(crate) fn request(&mut self, node: usize, method: &'static str, path: &str, body: &str) {
         self.request_id += 1;
         self.status = None;
@@ -144,7 +146,7 @@ impl Probe {
         tag
     }
 
-    /// Confirms that it has read a conversation up to `seq`. Returns the request's tag.
+    /// Confirms that the probe has read a conversation up to `seq`. Returns the request's tag.
     pub(crate) fn confirm_read(&mut self, id: ConversationId, seq: u64) -> u64 {
         let tag = self.next_number();
         let conversation = Bytes::copy_from_slice(id.as_bytes());
@@ -161,7 +163,8 @@ impl Probe {
         self.send_frame(ClientFrame::WatchPresence(frames::WatchPresence { tag, users }));
     }
 
-    /// Returns whether each presence update of this connection has said "online".
+    /// Returns one value for each presence update on this connection: `true` for online, `false`
+    /// for offline.
     pub(crate) fn presence_updates(&self) -> Vec<bool> {
         let updates = self.frames.iter().flat_map(|frame| match frame {
             ServerFrame::Presence(presence) => presence.users.as_slice(),
@@ -275,7 +278,7 @@ impl Probe {
     }
 }
 
-/// Replaces the resume token of a client that uses them by the one in `frame`, if it has one.
+/// If the client uses resume tokens and `frame` carries one, stores that token in `token`.
 pub(crate) fn update_resume_token(token: &mut Option<String>, frame: &ServerFrame) {
     let newer = match frame {
         ServerFrame::Welcome(welcome) => &welcome.resume,

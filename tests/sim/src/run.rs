@@ -12,10 +12,11 @@ use crate::panics;
 use crate::settings::{Plan, Settings};
 use crate::world::World;
 
-/// A run that takes longer than this in real time has a task in a busy loop.
+/// If a run takes longer than this in real time, one of its tasks is assumed to be stuck in a busy
+/// loop.
 const REAL_TIME_TIMEOUT: Duration = Duration::from_secs(180);
-/// A departed user must be shown as offline by then: 5 s after the last frame, plus 1 s, plus that
-/// frame's network delay.
+/// The time within which a user who has left must be shown as offline: 5 s after their last frame,
+/// plus 1 s, plus that frame's network delay.
 const OFFLINE_WITHIN_NS: u64 = 7_000_000_000;
 /// Stack size of a run's thread, which hosts the runtimes of up to seven nodes.
 const STACK_BYTES: usize = 16 << 20;
@@ -95,7 +96,8 @@ pub fn run(plan: &Plan, traced: bool) -> Report {
     run_world(plan, Settings::from_plan(plan), traced, World::run)
 }
 
-/// Lets `drive` run a world with these settings, and checks its history.
+/// Creates a simulated world with these settings, calls `drive` to run it, and checks the resulting
+/// history.
 #[allow(clippy::disallowed_methods, reason = "each run needs a fresh thread: see os_random.rs")]
 pub(crate) fn run_world(
     plan: &Plan,
@@ -209,7 +211,8 @@ fn build_report(plan: &Plan, world: World) -> Report {
     }
 }
 
-/// Returns why a run is neither valid nor violated.
+/// Returns the reasons why a run is inconclusive, meaning that the checkers found it neither valid
+/// nor in violation.
 fn explain_inconclusive(analysis: &Analysis) -> Vec<String> {
     let unknown = analysis.checks.iter().filter_map(|(name, verdict)| match verdict {
         Verdict::Unknown { reason } => Some(format!("{name}: {reason}")),

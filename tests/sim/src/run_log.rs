@@ -19,7 +19,8 @@ use crate::salts;
 #[derive(Default)]
 pub(crate) struct RunLog {
     recorder: Recorder,
-    /// Every operation is recorded as its own process, numbered from 1.
+    /// The last process number that was assigned. The history records every operation as a separate
+    /// process, numbered from 1.
     last_process: u32,
     /// Violations in the order in which they were found.
     pub(crate) violations: Vec<String>,
@@ -31,10 +32,12 @@ pub(crate) struct RunLog {
     pub(crate) key_commits: u64,
     /// The number of messages and handshakes whose epoch was checked against their log position.
     pub(crate) epochs_checked: u64,
-    /// The original body of each message by id, since it may be delivered edited or erased, and the
-    /// number of salts drawn before it was first sent.
+    /// For each message id, the original body and the number of salts that had been drawn before
+    /// the message was first sent. The body is kept because the message may be delivered edited or
+    /// erased.
     bodies: BTreeMap<String, (Body, usize)>,
-    /// A message's position in its device's send order, by id, if its order number may differ.
+    /// For each message id, the message's position in its device's send order. Recorded only for
+    /// messages whose order number may differ from that position.
     pub(crate) send_counts: BTreeMap<String, u64>,
     /// Sends that were acknowledged as duplicates.
     pub(crate) duplicates: u64,
@@ -92,7 +95,8 @@ impl RunLog {
         );
     }
 
-    /// Records an operation that no client performs, as invoked and successful at once.
+    /// Records an operation that no client performs. It appears in the history as invoked and
+    /// successfully completed at the same instant.
     pub(crate) fn record_completed(&mut self, now: Time, op: OpValue) {
         let handle = self.invoke(now, 0, op.clone());
         self.complete(now, handle, OpKind::Ok, op);
@@ -163,8 +167,8 @@ impl RunLog {
         }
     }
 
-    /// Returns the history hash of a message of which only the salted digest of its original body
-    /// remains, or 0 if the digest does not match the body that was sent.
+    /// Returns the hash under which the history records a deleted message, of which only a salted
+    /// digest remains. Returns 0 if the digest does not match the body that was sent.
     fn hash_from_digest(&self, message_id: &str, digest: &[u8]) -> u64 {
         let Some((body, salts_before)) = self.bodies.get(message_id) else { return 0 };
         let unsalted = body.digest();
@@ -243,7 +247,8 @@ pub(crate) fn summarize_change(
     let (kind, content) = match change {
         ChangeKind::Edited { text, .. } => (checkers::ChangeKind::Edited, text.as_deref()),
         ChangeKind::Deleted { .. } => (checkers::ChangeKind::Deleted, Some("")),
-        // A reaction loses its text when it is replaced or its message is deleted.
+        // The hash leaves out a reaction's text, because that text is erased when the reaction is
+        // replaced or its message is deleted.
         ChangeKind::Reacted { .. } => (checkers::ChangeKind::Reacted, Some("")),
         _ => return None,
     };

@@ -15,9 +15,10 @@ use crate::network::{DeviceEvent, NodeEvent, SimNetwork, Time};
 use crate::probe::Probe;
 use crate::server::client_requests::ClientRequest;
 
-/// On the network, these clients have the device indexes from this one on.
+/// The first device index that these clients use on the simulated network.
 pub(crate) const SDK_INDEX_BASE: usize = 3000;
-/// Longer than any episode, so that the checker and not the client decides what is too late.
+/// Longer than any simulated episode, so that the client never gives up on a send. The checker
+/// decides whether a send took too long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A message that the application has sent.
@@ -37,7 +38,7 @@ pub(crate) struct SdkClient {
     /// The node and its incarnation for each of the client's connection ids.
     connections: BTreeMap<u64, (usize, u64)>,
     pub(crate) user: UserId,
-    /// By ticket.
+    /// The messages that the application has sent, indexed by ticket.
     pub(crate) sent: Vec<Sent>,
     /// The sender, id and time of each delivered message, in order.
     pub(crate) received: Vec<(String, String, Time)>,
@@ -104,7 +105,7 @@ impl SdkClient {
         }
     }
 
-    /// Runs the client's timers, and carries out what it asks for.
+    /// Runs the client's timers, and carries out the actions that the client requests.
     pub(crate) fn tick(&mut self) {
         let now = self.now();
         self.client.tick(now);

@@ -39,7 +39,8 @@ use crate::world::ResponseSlot;
 
 pub(crate) use clock::WallClock;
 
-/// Compares replicas constantly, because a run lasts only seconds and has few rows.
+/// A schedule that compares the replicas' digests almost constantly, because a run lasts only
+/// seconds and has few rows.
 const DIGEST_SCHEDULE: DigestSchedule = DigestSchedule {
     entries_threshold: 100,
     interval_min: Duration::from_secs(1),
@@ -95,7 +96,8 @@ pub(crate) struct Server {
     before_corruption: Option<JournalSummary>,
     /// The invariants that the last startup violated.
     pub(crate) startup_violations: Vec<String>,
-    /// The operator runs `synod recover accept-loss` before the next start.
+    /// If set, the simulated operator runs `synod recover accept-loss` before the node's next
+    /// start.
     pub(crate) accepts_loss: bool,
     /// The number of fsyncs that had failed when the process was last started.
     pub(crate) failed_syncs_at_start: u64,
@@ -104,7 +106,7 @@ pub(crate) struct Server {
 
 /// One incarnation of a node.
 struct NodeProcess {
-    // Dropped first, so that all tasks end before the state that they use.
+    // This field is dropped first, so that all tasks end before the state that they use is dropped.
     runtime: Runtime,
     start_instant: Instant,
     started_at: Time,
@@ -236,8 +238,8 @@ impl Server {
         })
     }
 
-    /// Checks that opening the journal made everything that it recovered durable, and silently
-    /// dropped no entries of a corrupted file.
+    /// Checks two properties of opening the journal: everything that it recovered is now durable,
+    /// and it did not silently drop entries of a corrupted file.
     fn check_recovered_journal(&mut self) {
         let before = self.before_corruption.take();
         let Some(recovered) =
@@ -266,17 +268,21 @@ impl Server {
         }
     }
 
-    /// Checks that no log was purged beyond what the tables had made durable. The node would fetch
-    /// the missing rows from its peers, which hides the bug until all replicas crash at once.
+    /// Checks that no log was purged beyond the index that the tables had made durable.
+    ///
+    /// Without this check such a bug would stay hidden until all replicas crash at once, because a
+    /// single node would fetch the missing rows from its peers.
     fn check_tables_reach_the_log(&mut self, journal: &Journal, view: &NodeView) {
         if self.tables.has_lost_rows() {
             return;
         }
-        // The metadata group, and the shards that have state.
+        // The groups to check are the metadata group and the shards for which the tables have
+        // state.
         let shards = view.stored_shards().unwrap_or_default().into_keys();
         for group in std::iter::once(0).chain(shards) {
             let purged = journal.group(group).state().purged.map_or(0, |at| at.index);
-            // Term 0 marks the initial state of a split, which the parent's log may create again.
+            // Skip a position with term 0. It marks the initial state of a shard created by a
+            // split, which can be created again from the parent shard's log.
             let stored = view.stored_position(group).ok().flatten().filter(|at| at.term > 0);
             if let Some(index) = stored.map(|at| at.index).filter(|index| *index < purged) {
                 self.startup_violations.push(format!(
@@ -319,7 +325,8 @@ impl Server {
         Config::parse(&text, self.data_dir.path()).expect("the generated config file is valid")
     }
 
-    /// Makes the journal's disk stop after this many operations, or the tables' disk after a few.
+    /// Makes one of the node's disks stop: either the journal's disk after `operations` more
+    /// operations, or the tables' disk after a few operations.
     pub(crate) fn stop_disk_after(&mut self, operations: u64) {
         if !self.tables.engine().is_some_and(|engine| engine.may_stop_soon()) {
             self.disk.stop_after(operations);
@@ -361,8 +368,8 @@ impl Server {
         }
     }
 
-    /// Runs the node's tasks up to the world's current time. Returns the reason if the process has
-    /// exited by itself.
+    /// Runs the node's tasks up to the world's current time. If the process has exited by itself,
+    /// returns the reason for the exit.
     pub(crate) fn run_until_now(&mut self) -> Option<String> {
         let process = self.process.as_ref().filter(|_| self.state == ServerState::Up)?;
         let lag = process.clock_lag(self.network.now());
@@ -378,7 +385,8 @@ impl Server {
             && self.process.as_ref().is_some_and(|process| process.front.lock().is_some())
     }
 
-    /// Returns the node's side that faces clients and operators, once it serves.
+    /// Returns the node's interface for clients and operators, or `None` if the node does not serve
+    /// them yet.
     pub(crate) fn gateway(&self) -> Option<ClientGateway> {
         self.process.as_ref()?.front.lock().clone()
     }
@@ -408,7 +416,8 @@ impl Server {
         front.is_some_and(|front| front.is_shard_query(name))
     }
 
-    /// Whether the process has run for `time` and still has groups with a suspect log.
+    /// Returns whether the process has run for at least `time`, and its journal still marks the log
+    /// of some group as suspect.
     pub(crate) fn is_suspect_after(&self, time: Time) -> bool {
         let has_run = |process: &&NodeProcess| self.network.now() >= process.started_at + time;
         self.process
@@ -429,8 +438,8 @@ impl Server {
         }
     }
 
-    /// Sends one GET request, and returns the slot that will receive the response. Returns `None`
-    /// if the node is not ready.
+    /// Sends one GET request, and returns the cell in which the response will be stored. Returns
+    /// `None` if the node is not ready.
     pub(crate) fn rest_get(&self, path: &str, token: &str) -> Option<ResponseSlot> {
         let front = self.process.as_ref().filter(|_| self.is_ready())?.front.lock().clone()?;
         let response = front.request("GET", path, token, String::new());
@@ -468,8 +477,8 @@ impl Server {
             NodeEvent::Call { from, lane, request, call } => {
                 let mut response = process.handler.call(from as u64 + 1, lane, request);
                 let lane_number = if lane == Lane::Raft { 0 } else { 1 };
-                // Only within `block_on` does tokio use the runtime's seeded random numbers, which
-                // `select!` and watch channels draw.
+                // Poll inside `block_on`. `select!` and watch channels draw random numbers, and
+                // tokio takes them from the runtime's seeded generator only within `block_on`.
                 let ready = process.runtime.block_on(async { response.as_mut().now_or_never() });
                 if let Some(result) = ready {
                     network.respond(
@@ -500,7 +509,8 @@ impl Server {
             NodeEvent::DiskStep => process.disk_step(),
             NodeEvent::Frame { conn, frame } => {
                 if let Some(frame_tx) = process.connections.get(&conn) {
-                    // The session may have ended; the device is then about to be notified.
+                    // The send fails if the session has ended. That can be ignored, because the
+                    // device is then about to be told that its connection has closed.
                     let _ = frame_tx.send(frame);
                 }
             }

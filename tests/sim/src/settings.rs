@@ -1,5 +1,5 @@
-//! The settings that a seed draws before a run starts: cluster, node configuration, workload and
-//! faults (swarm testing).
+//! The settings of a run, which are drawn at random from its seed before it starts (swarm testing).
+//! They cover the cluster, the node configuration, the workload and the faults.
 //!
 //! A run is a function of its [`Plan`]: a seed, and optionally what shrinking has left out.
 
@@ -17,8 +17,8 @@ use crate::rng::SeededRng;
 use crate::tables::EngineSettings;
 use crate::world::Episode;
 
-/// How long replicas keep events for the remote event stream, in runs that shorten it. A partition can
-/// outlast this, but a poll cannot.
+/// How long replicas keep events for the remote event stream, in runs that shorten this time. A
+/// partition can last longer than this, but a single poll cannot.
 pub(crate) const SHORT_REMOTE_EVENTS_RETENTION: Time = 2 * SECOND;
 
 /// How many nodes the faults of a run may affect at once.
@@ -33,7 +33,8 @@ pub(crate) enum FaultMode {
     Unrestricted,
 }
 
-/// Specifies one run. With the default values, everything that the seed draws is run.
+/// Specifies one run. With the default values of the other fields, the run includes all the faults
+/// and devices that are drawn from the seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The seed from which all settings and faults are drawn.
@@ -92,20 +93,22 @@ pub(crate) struct Settings {
     pub(crate) resumes: bool,
     /// Whether the cluster splits small shards automatically while the workload runs.
     pub(crate) splits_by_size: bool,
-    /// Whether nodes report four Raft threads, and a shard is busy at a few messages per second.
+    /// Whether the run provokes splits by load: nodes report four Raft threads, and a shard counts
+    /// as busy at only a few messages per second.
     pub(crate) splits_by_load: bool,
     /// Whether a channel is used beside the devices' conversations.
     pub(crate) has_channel: bool,
     /// How long replicas keep events for the remote event stream; `None` for the default.
     pub(crate) remote_events_retention: Option<Duration>,
-    /// When lists rely on summaries, in runs whose lists are followed; `None` for the default.
+    /// The limits that decide when list entries become dormant; `None` for the defaults. Set in
+    /// runs in which simulated clients follow the conversation lists.
     pub(crate) inbox: Option<DormancyLimits>,
     /// The settings of the shipped table engine; `None` for tables in memory.
     pub(crate) engine: Option<EngineSettings>,
     /// Whether the first node creates the cluster and the others join it. Otherwise each node's
     /// config file lists all nodes.
     pub(crate) forms_by_joins: bool,
-    /// What is played after the final read.
+    /// The episodes (short scripts) that the run plays after the final read.
     pub(crate) episodes: &'static [Episode],
     /// The length of the fault phase.
     pub(crate) fault_phase: Time,
@@ -116,8 +119,11 @@ fn mailboxes(hints_max: usize, missed_every: Option<u64>) -> Option<MailboxConfi
     Some(MailboxConfig { hints_max, drop_every: missed_every })
 }
 
-/// Draws limits under which a user's few conversations make a long list, and become dormant during a
-/// run. Without an idle time, every summary races with messages.
+/// Draws dormancy limits so low that even a user's few conversations count as a long list, and
+/// their entries become dormant during a run.
+///
+/// With an idle time of zero, the node summarises a conversation as soon as it can, so every
+/// summary races with new messages.
 fn draw_inbox(seed: u64) -> DormancyLimits {
     let mut rng = SeededRng::new(seed, "inbox");
     DormancyLimits {
@@ -126,8 +132,11 @@ fn draw_inbox(seed: u64) -> DormancyLimits {
     }
 }
 
-/// Returns the episodes of a seed that runs with partial replication, as 3 in 13 do. The remainders
-/// leave out the early seeds that reveal most planted bugs, which therefore keep their settings.
+/// Returns the episodes for a seed that runs with partial replication, or `None` for any other
+/// seed. Partial replication is used by 3 in 13 seeds.
+///
+/// The remainders modulo 13 were chosen to exclude the early seeds that reveal most planted bugs,
+/// so that those seeds keep their settings.
 fn partial_replication_episodes(seed: u64) -> Option<&'static [Episode]> {
     match seed % 13 {
         3 => Some(&[
@@ -165,7 +174,8 @@ impl Settings {
             FaultMode::Unrestricted,
         ]);
         let delay_max_ms = *rng.pick(&[2, 5, 20, 60]);
-        // On the slowest network no round is fast, so entries and reads overlap.
+        // On the slowest network, also raise the minimum delay. Every round trip is then slow, so
+        // reads run while log entries are still being replicated.
         let delay_min = if delay_max_ms == 60 { 8 * MS } else { MS / 4 };
         let election_ms = *rng.pick(&[1000, 4000]);
         let users = rng.index(4) + 2;
@@ -208,14 +218,15 @@ impl Settings {
             second_connections: rng.index(3),
             late_connections: rng.chance(250),
             changes_messages: rng.chance(500),
-            // Settings that were added later use their own streams, so that existing seeds keep
-            // their other settings.
+            // Settings that were added later draw from their own random streams, so that adding
+            // them did not change the other settings of existing seeds.
             encrypts: SeededRng::new(plan.seed, "encrypts").chance(400),
             restarts: SeededRng::new(plan.seed, "restarts").chance(300),
             resumes: false,
             splits_by_size: false,
             splits_by_load: false,
-            // One remainder with partial replication, and one without.
+            // Two remainders are used so that channels are tested both with and without partial
+            // replication: seeds with one of them use it, and seeds with the other do not.
             has_channel: matches!(plan.seed % 13, 10 | 11),
             remote_events_retention: None,
             inbox: (plan.seed % 3 == 2).then(|| draw_inbox(plan.seed)),
@@ -249,7 +260,8 @@ impl Settings {
 
     fn adapt_to_faults(&mut self) {
         if self.faults.iter().any(|planned| matches!(planned.fault, Fault::StallRaftLane(_))) {
-            // A stale read is possible only until the device gives up on the stalled node.
+            // Read often, because a stale read can only happen before the device gives up on the
+            // stalled node.
             self.read_interval = 10;
         }
     }
@@ -263,7 +275,7 @@ impl Settings {
         }
     }
 
-    /// Replaces the cluster by one of five to seven nodes with three replicas of each shard.
+    /// Changes the settings to a cluster of five to seven nodes, with three replicas of each shard.
     fn draw_larger_cluster(&mut self, episodes: &'static [Episode]) {
         use FaultMode::{Minority, NoFaults, Unrestricted};
         let mut rng = SeededRng::new(self.seed, "partial replication");
@@ -304,8 +316,9 @@ impl Settings {
         faults.into_iter().enumerate().filter(is_included).map(|(_, fault)| fault).collect()
     }
 
-    /// Returns whether this conversation is end-to-end encrypted. In runs with encryption, that of
-    /// the first two users always is, so that there is something to check.
+    /// Returns whether this conversation is end-to-end encrypted. In runs with encryption, the
+    /// conversation of the first two users is always encrypted, so that there is something to
+    /// check.
     pub(crate) fn is_encrypted(&self, id: ConversationId) -> bool {
         let user = |index| UserId::parse(&user_name(index)).expect("a valid name");
         let first = || ConversationId::direct(&user(0), &user(1));
@@ -313,9 +326,11 @@ impl Settings {
         self.encrypts && (drawn() || id == first())
     }
 
-    /// Returns whether devices use order numbers in this conversation. They must if the network can
-    /// reorder forwarded commands, and in encrypted conversations, where a message is resent with
-    /// new keys under the same number.
+    /// Returns whether devices use order numbers in this conversation.
+    ///
+    /// Order numbers are required if the network can reorder forwarded commands. They are also
+    /// required in encrypted conversations, where a message is resent with new keys under the same
+    /// order number.
     pub(crate) fn is_numbered(&self, id: ConversationId) -> bool {
         let is_flaky_network =
             |planned: &ScheduledFault| matches!(planned.fault, Fault::FlakyNetwork { .. });
@@ -328,8 +343,10 @@ impl Settings {
         self.nodes > self.replication
     }
 
-    /// Returns how many nodes can fail without any shard losing its quorum. A move can bring any
-    /// nodes together in one shard, so this does not grow with the cluster.
+    /// Returns how many nodes can fail without any shard losing its quorum.
+    ///
+    /// This number does not grow with the cluster, because a shard move can put the replicas of one
+    /// shard on any set of nodes.
     pub(crate) fn minority(&self) -> usize {
         (self.replication - 1) / 2
     }

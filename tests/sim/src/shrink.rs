@@ -1,5 +1,5 @@
-//! Shrinks a failing plan while it shows the same kind of violation: first removes faults, then
-//! devices, then shortens the run.
+//! Shrinks a failing plan for as long as it keeps showing the same kind of violation. It first
+//! removes faults, then removes devices, and then shortens the run.
 
 use crate::run::{Report, describe_faults, run};
 use crate::settings::Plan;
@@ -30,7 +30,8 @@ pub fn shrink(plan: &Plan, on_progress: &mut dyn FnMut(&Report)) -> Option<Repor
         }
         same
     };
-    // Try removing faults in chunks, from half of them down to single ones.
+    // Try removing faults in chunks. The chunk size starts at half of the faults and goes down to a
+    // single fault.
     let all: Vec<usize> = (0..describe_faults(plan).len())
         .filter(|fault| !plan.skipped_faults.contains(fault))
         .collect();

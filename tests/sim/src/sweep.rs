@@ -22,7 +22,8 @@ pub struct SweepOptions {
     pub jobs: usize,
     /// Whether to stop at the first run with a matching violation.
     pub fail_fast: bool,
-    /// Substrings of which a matching violation must contain one. If empty, any violation matches.
+    /// A violation matches if it contains one of these substrings. If the list is empty, any
+    /// violation matches.
     pub signatures: Vec<String>,
 }
 

@@ -1,8 +1,9 @@
 //! The tables of one simulated node, across its incarnations.
 //!
-//! Most runs use the shipped engine with its write buffer, on a simulated disk of its own that can
-//! be damaged. The others use tables in memory. Those are faster, and a crash can leave them at any
-//! batch, where the write buffer leaves few choices.
+//! Most runs use the shipped engine with its write buffer, on a separate simulated disk that faults
+//! can damage. The other runs use tables in memory, which are faster. They also cover more crash
+//! states: a crash can roll them back to any unflushed batch, whereas the engine's write buffer
+//! allows only a few different states after a crash.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,8 +14,8 @@ use store::{Disk as _, MemoryDisk, MemoryTables, StoreError};
 use crate::rng::SeededRng;
 use crate::server::CrashKind;
 
-/// A crash may come after up to this many operations of the tables' disk: a drain of the write
-/// buffer and a few steps of a merge.
+/// The most operations that the tables' disk performs before a scheduled crash. This is enough to
+/// drain the write buffer and do a few steps of a merge.
 const CRASH_OPERATIONS_MAX: u64 = 30;
 
 /// The settings of the shipped engine. They are small, so that a run has many files and merges.
@@ -23,16 +24,18 @@ pub(crate) struct EngineSettings {
     pub(crate) write_buffer_bytes: usize,
     pub(crate) file_bytes: u64,
     pub(crate) cache_bytes: u64,
-    /// The steps of a merge that follow each drain of the write buffer.
+    /// How many merge (compaction) steps the engine performs each time the write buffer has been
+    /// written out.
     pub(crate) merge_steps: usize,
-    /// A compaction round starts after every half of this time.
+    /// A compaction round starts each time half of this period has passed.
     pub(crate) erase_within_seconds: u64,
 }
 
 impl EngineSettings {
     /// Draws settings for a run whose messages have up to `text_bytes`.
     pub(crate) fn draw(rng: &mut SeededRng, text_bytes: u64) -> Self {
-        // With a file for each message, a run would spend its time on writing manifests.
+        // Let a file hold several messages. With one file per message, a run would spend its time
+        // writing manifests.
         let file_bytes = (*rng.pick(&[2_u64 << 10, 4 << 10, 24 << 10])).max(8 * text_bytes);
         Self {
             write_buffer_bytes: file_bytes as usize * *rng.pick(&[2, 4, 16]),
@@ -49,7 +52,8 @@ impl EngineSettings {
             file_bytes: self.file_bytes,
             cache_bytes: self.cache_bytes,
             layout: node::ROW_LAYOUT,
-            // It matters only for a missing file, and no fault removes one from a single node.
+            // This option matters only when a file is missing. It can always be true, because no
+            // fault removes a file in a single-node cluster.
             has_replicas: true,
             ..TablesOptions::default()
         };
@@ -57,7 +61,7 @@ impl EngineSettings {
     }
 }
 
-/// What happens to the files of a node's tables.
+/// The kinds of damage that a fault can do to the files of a node's tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TableDamage {
     /// A bit flips anywhere in a file of rows.
@@ -82,9 +86,10 @@ pub(crate) struct FileBit {
 /// What a flipped bit has done to a copy of the tables.
 pub(crate) struct FlipTrial {
     pub(crate) bit: FileBit,
-    /// The keys whose rows the bit has cost.
+    /// The key ranges whose rows were lost because of the flipped bit.
     pub(crate) lost: Vec<KeyRange>,
-    /// Whether a read of such keys succeeds. It would miss rows, or find ones that were deleted.
+    /// Whether a read of the lost keys succeeds. It should fail, because it would miss rows or find
+    /// rows that were deleted.
     pub(crate) reads_lost_rows: bool,
 }
 
@@ -114,8 +119,8 @@ impl SimTables {
         }
     }
 
-    /// Ends the process that has the tables open. In memory, `rng` decides how many of the unflushed
-    /// batches survive.
+    /// Simulates the crash of the process that has the tables open. For tables in memory, `rng`
+    /// decides how many of the unflushed batches survive.
     pub(crate) fn crash(&mut self, kind: CrashKind, rng: &mut SeededRng) {
         match (self, kind) {
             (Self::Memory(tables), _) => *tables = tables.crash(rng.index(tables.unflushed() + 1)),
@@ -133,7 +138,7 @@ impl SimTables {
         }
     }
 
-    /// Returns whether a fault may have taken rows that were durable.
+    /// Returns whether a fault may have destroyed rows that were already durable.
     pub(crate) fn has_lost_rows(&self) -> bool {
         matches!(self, Self::Engine(engine) if engine.has_lost_rows)
     }
@@ -151,8 +156,11 @@ pub(crate) struct EngineDisk {
 }
 
 impl EngineDisk {
-    /// A real node quarantines tables that it cannot open, and starts with empty ones. That is
-    /// allowed only if both copies of the manifest are damaged: all other damage costs a range.
+    /// Opens the tables. If they cannot be opened, a real node quarantines them and starts with
+    /// empty ones.
+    ///
+    /// Opening is only allowed to fail if both copies of the manifest are damaged. Any other damage
+    /// must lose only a range of keys.
     fn open(&mut self) -> Result<Arc<dyn Tables>, StoreError> {
         match self.settings.open(&self.disk) {
             Err(StoreError::Corrupt { .. }) if self.damaged_manifests.len() >= 2 => {
@@ -163,7 +171,8 @@ impl EngineDisk {
         }
     }
 
-    /// In half of the calls, makes the disk stop after a few more operations, and returns `true`.
+    /// With a probability of one half, makes the disk stop after a few more operations. Returns
+    /// whether it did so.
     pub(crate) fn may_stop_soon(&mut self) -> bool {
         let stops = self.rng.chance(500);
         if stops {
@@ -172,7 +181,8 @@ impl EngineDisk {
         stops
     }
 
-    /// Damages a random file, and says how. Returns `None` if there is no suitable file.
+    /// Damages a random file, and returns a description of the damage. Returns `None` if there is
+    /// no suitable file.
     pub(crate) fn damage(&mut self, damage: TableDamage) -> Option<String> {
         let name = self.pick_file(|name| match damage {
             TableDamage::BitFlip | TableDamage::IndexBitFlip => holds_rows(name),
@@ -180,7 +190,9 @@ impl EngineDisk {
             TableDamage::Truncation | TableDamage::MissingFile => true,
         })?;
         let bytes = self.disk.contents(&name).ok()?.len() as u64;
-        // A manifest has an id that the seed does not decide, so its length varies by a few bytes.
+        // Draw the offset as a fraction of the file's length, so that the draw does not depend on
+        // the exact length. A manifest's length varies by a few bytes between runs of one seed,
+        // because it contains an id that is not derived from the seed.
         let mut offset = bytes * self.rng.below(1 << 20) / (1 << 20);
         self.has_lost_rows = true;
         if !holds_rows(&name) {
@@ -209,14 +221,15 @@ impl EngineDisk {
         (!names.is_empty()).then(|| self.rng.pick(&names).clone())
     }
 
-    /// Flips a bit, and says where.
+    /// Flips a bit, and returns a description of its location.
     pub(crate) fn flip(&mut self, FileBit { name, offset, mask }: &FileBit) -> Option<String> {
         self.has_lost_rows = true;
         self.disk.flip_bits(name, *offset, *mask).ok()?;
         Some(format!("a bit is flipped in byte {offset} of {name}"))
     }
 
-    /// Picks a random bit, and tries on a copy of the disk what flipping it would do.
+    /// Picks a random bit and flips it on a copy of the disk, to find out what damage that would
+    /// do.
     pub(crate) fn try_flip(&mut self) -> Option<FlipTrial> {
         let name = self.pick_file(holds_rows)?;
         let offset = self.rng.below(self.disk.contents(&name).ok()?.len().max(1) as u64);
@@ -239,7 +252,7 @@ impl EngineDisk {
         self.older_copy = Some(self.disk.copy());
     }
 
-    /// Puts the last copy in place of the files. The node must be down.
+    /// Replaces the files with the copy that was last saved. The node must be down.
     pub(crate) fn restore_older_copy(&mut self) {
         if let Some(copy) = self.older_copy.take() {
             self.has_lost_rows = true;

@@ -53,8 +53,8 @@ const STARTUP_TIMEOUT: Time = 60 * SECOND;
 const DRAIN_TIMEOUT: Time = 90 * SECOND;
 /// How long the workload continues after all faults are healed.
 const WORKLOAD_AFTER_HEAL: Time = 3 * SECOND;
-/// The cluster is drained once no device has received anything new, no replica has lagged and no
-/// shard has moved for this long. Nodes may still send each other requests.
+/// The cluster counts as drained when, for this long, no device has received anything new, no
+/// replica has lagged and no shard has moved. Nodes may still send each other requests.
 const QUIET_PERIOD: Time = 3 * SECOND;
 /// How many entries a replica may lag and still count as caught up.
 const LAG_MAX: u64 = 8;
@@ -235,8 +235,8 @@ impl World {
         let started = self.now;
         let mut planned: Vec<(usize, ScheduledFault)> =
             self.settings.faults.iter().cloned().enumerate().collect();
-        // Sorted so that `pop` yields the earliest fault, and simultaneous ones in the order of
-        // their numbers.
+        // Order the list so that `pop` yields the earliest fault. Simultaneous faults are popped in
+        // the order of their numbers.
         planned.reverse();
         planned.sort_by_key(|(_, fault)| std::cmp::Reverse(fault.at));
         let end = started + self.settings.fault_phase;
@@ -315,9 +315,10 @@ impl World {
         done
     }
 
-    /// Returns whether no shard is to move, and every replica on a running node is within `LAG_MAX`
-    /// entries of the most advanced one. Exact equality is not required, because a little is always
-    /// being written.
+    /// Returns whether no shard move is pending, and every replica on a running node is within
+    /// `LAG_MAX` entries of the most advanced one.
+    ///
+    /// Exact equality is not required, because the cluster always writes a few entries.
     fn replicas_are_settled(&self) -> bool {
         let Some(config) = self.monitor.placement.config() else { return false };
         let running = self.servers.iter().filter_map(|it| Some((it.index, it.view()?.groups())));
@@ -398,7 +399,8 @@ impl World {
         self.drive_channel();
         self.poll_feed();
         self.poll_lists();
-        // Looking at every replica in each tick would cost a fifth of a run.
+        // Check for lag only at intervals. Checking every replica in each tick would take a fifth
+        // of a run's time.
         let is_sampled = self.now.is_multiple_of(LAG_CHECK_INTERVAL);
         if !self.workload_active && is_sampled && !self.replicas_are_settled() {
             self.last_lag_at = self.now;
@@ -409,7 +411,8 @@ impl World {
             self.monitor.sample_cursors(self.now, &self.servers, &conversations, &mut self.run_log);
         }
         for panic in crate::panics::take_captured() {
-            // openraft panics when a follower has lost entries that it had acknowledged.
+            // openraft panics when a follower has lost entries that it had acknowledged. After a
+            // fault has damaged a disk, that panic is only noted instead of being a violation.
             if self.monitor.has_damage() && panic.contains("log reversion") {
                 self.notes.push(format!("panic: {panic}"));
             } else {
@@ -454,7 +457,8 @@ impl World {
             }
             Event::Response { to, call, result, .. } => {
                 if self.servers[to].state == ServerState::Paused {
-                    // Delivered when the process resumes, unless the caller's timeout fires first.
+                    // The node is paused. Deliver the response when it resumes, unless the caller's
+                    // timeout fires first.
                     self.defer_response(to, call, result);
                 } else {
                     self.network.complete_call(call, result);
@@ -508,7 +512,8 @@ impl World {
         }
     }
 
-    /// Handles an event for an incarnation that no longer runs: the device's connection is refused.
+    /// Handles an event that is addressed to an incarnation that no longer runs. If the event
+    /// belongs to a device's connection, tells the device that the connection is closed.
     fn refuse_connection(&mut self, node: usize, event: NodeEvent) {
         let conn = match event {
             NodeEvent::Frame { conn, .. }

@@ -11,7 +11,8 @@ const WORKFLOWS: &str = ".github/workflows";
 const CHART: &str = "deploy/helm/synod";
 /// The highest acceptable exposure score from `systemd-analyze security`, in tenths.
 const EXPOSURE_MAX: &str = "20";
-/// Marks a systemd warning about our unit. It follows the unit's directory in the output.
+/// The text that identifies a systemd warning about our unit. In the output, it comes after the
+/// path of the unit's directory.
 const UNIT_WARNING: &str = "synod.service:";
 const RULES: &str = "deploy/prometheus/alerts.yaml";
 /// `promtool` unit tests: input series and the alerts that they must fire.
@@ -92,7 +93,8 @@ fn is_installed(program: &str) -> bool {
 fn run_tool(label: &str, program: &str, arguments: &[&str]) -> bool {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
     let passed = output.as_ref().is_ok_and(|output| {
-        // For an unknown key, systemd only prints a warning and still succeeds.
+        // Also look for warnings about our unit, because systemd only prints a warning for an
+        // unknown key and still succeeds.
         output.status.success() && !String::from_utf8_lossy(&output.stderr).contains(UNIT_WARNING)
     });
     if passed {

@@ -19,7 +19,8 @@ pub(super) struct Contents {
     pub(super) pages: Vec<PathBuf>,
 }
 
-/// Fails if a page in `docs/` is in neither index, because no reader would find it.
+/// Builds the table of contents. Fails if a page in `docs/` is listed neither in `docs/README.md`
+/// nor in the index of decision records, because no reader would find that page.
 pub(super) fn read(root: &Path) -> Result<Contents> {
     let mut contents = Contents {
         summary: format!("[Synod](README.md)\n[All pages]({INDEX})\n"),
@@ -43,7 +44,7 @@ pub(super) fn read(root: &Path) -> Result<Contents> {
 }
 
 impl Contents {
-    /// Adds the page that a line of the file `index` lists, if it lists one, and returns its path.
+    /// If `line` of the file `index` lists a page, adds that page and returns its path.
     fn add(&mut self, index: &str, line: &str) -> Option<PathBuf> {
         let (indent, item) = line.split_once("- [").filter(|(start, _)| start.trim().is_empty())?;
         let (title, rest) = item.split_once("](")?;

@@ -1,14 +1,15 @@
-//! Checks the links of the built site, and adds the files of the repository that they lead to.
+//! Checks the links of the built site, and copies the repository files that they point to into the
+//! site.
 //!
-//! The tour links to `chat/src/slot.rs`, for example. That is no page, so it is copied into the site as
-//! `chat/src/slot.rs.txt`, which a browser shows instead of downloading it.
+//! For example, the tour links to `chat/src/slot.rs`. That file is not a page, so it is copied into
+//! the site as `chat/src/slot.rs.txt`, which a browser shows instead of downloading it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{Result, copy, files_under, follow};
 
-/// The files that a browser shows under their own name.
+/// The extensions of files that a browser can show as they are, so they need no `.txt` suffix.
 const SHOWN_EXTENSIONS: [&str; 3] = ["json", "png", "svg"];
 /// Makes a browser read a text file as UTF-8, even if the web server names no charset.
 const BYTE_ORDER_MARK: &str = "\u{feff}";
@@ -32,7 +33,7 @@ pub(super) fn resolve(repository: &Path, site: &Path, pages: &[PathBuf]) -> Resu
     Ok(problems)
 }
 
-/// Returns the link as the site needs it.
+/// Checks one link of `page`, and returns it in the form that works in the built site.
 fn resolve_link(repository: &Path, site: &Path, page: &Path, link: &str) -> Result<String> {
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = if file.is_empty() { Some(page.to_owned()) } else { follow(page, file) };

@@ -36,7 +36,8 @@ impl DemoCluster {
         let errors = out.try_clone().map_err(|error| error.to_string())?;
         let mut command = Command::new(synod);
         command.args(["demo", "--no-chaos", "--port-base", &PORT_BASE.to_string(), "--data"]);
-        // Keep the CLI context that the demo writes out of the user's configuration.
+        // The demo writes a CLI context. Give it its own config directory, so that it does not
+        // change the user's configuration.
         command.arg(&data).env("XDG_CONFIG_HOME", dir.join("config"));
         let demo = command.stdin(Stdio::null()).stdout(out).stderr(errors).spawn();
         let demo = demo.map_err(|error| format!("{}: {error}", synod.display()))?;

@@ -9,7 +9,7 @@ use crate::subprocess::{self, succeeds};
 
 const PYTHON_PACKAGES: [&str; 3] =
     ["httpx[http2]==0.29.0", "websockets==17.4", "schemathesis==4.32.5"];
-/// `playwright-core` only launches the browser.
+/// The npm packages to install. `playwright-core` is used only to launch the browser.
 const NPM_PACKAGES: [&str; 2] = ["tus-js-client@4.3.1", "playwright-core@1.65.1"];
 /// The default browser path, as on Debian. The `CHROMIUM` environment variable overrides it.
 pub(super) const CHROMIUM: &str = "/usr/bin/chromium";
@@ -93,6 +93,7 @@ fn ensure_installed(stamp: &Path, packages: &[&str], install: impl FnOnce() -> b
 /// Returns whether a program exists, at its absolute path or on `PATH`.
 fn program_exists(program: &Path) -> bool {
     let search = std::env::var_os("PATH").unwrap_or_default();
-    // Joining an absolute path to a directory yields that path.
+    // This also works if `program` is an absolute path, because `join` then returns `program`
+    // unchanged.
     std::env::split_paths(&search).any(|dir| dir.join(program).is_file())
 }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 pub(super) struct Corpus {
-    /// The committed file, with a line `NAME HEX` per input. A new target has none.
+    /// The committed corpus file, with a line `NAME HEX` per input. For a new target, the file does
+    /// not exist yet.
     pub(super) file: PathBuf,
     /// A scratch directory with a file per input.
     pub(super) dir: PathBuf,
@@ -50,7 +51,8 @@ impl Corpus {
     }
 }
 
-/// Returns the name and the hex digits of each input. The empty input may be only a name.
+/// Returns the name and the hex digits of each input. The line of an empty input may consist of
+/// only a name.
 fn inputs(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let lines = text.lines().filter(|line| !line.is_empty());
     lines.map(|line| line.split_once(' ').unwrap_or((line, "")))

@@ -1,12 +1,15 @@
-//! Checks that the product never uses the `Deserialize` of `serde_json::Value`, which misreads
-//! one key (see `proto/src/json.rs`). Clippy can forbid a function, but not a trait implementation.
+//! Checks that the product never uses the `Deserialize` implementation of `serde_json::Value`,
+//! which gives one object key a special meaning (see `proto/src/json.rs`).
+//!
+//! Clippy cannot do this check: it can forbid a function, but not a trait implementation.
 
 use super::purity::contains_word;
 use crate::finding::Finding;
 use crate::tree::SourceFile;
 
 const TOOL_DIRS: [&str; 2] = ["jepsen/", "xtask/"];
-/// The files that may call `serde_json`'s parser. `chat` is in a layer below `proto`.
+/// The files that may call `serde_json`'s parser. `chat` needs its own file because it is in a
+/// layer below `proto`, and so cannot use `proto`'s parser.
 const PARSERS: [&str; 2] = ["proto/src/json.rs", "chat/src/custom.rs"];
 /// The items of `serde_json` that parse.
 const ENTRY_POINTS: [&str; 6] =

@@ -45,7 +45,8 @@ struct AuthzState<'h> {
     findings: Findings,
 }
 
-/// Returns the op that proves that a user was not a member, or `None` if the user never was one.
+/// Converts the index of the op that proves that a user was not a member. `u32::MAX` becomes
+/// `None`: no op is needed as proof, because the user never was a member.
 fn witness(op: u32) -> Option<u64> {
     (op != u32::MAX).then_some(u64::from(op))
 }
@@ -107,8 +108,8 @@ impl AuthzState<'_> {
         });
     }
 
-    /// Returns the op that added the user, if message `seq` definitely precedes the user's first
-    /// join and must be hidden from them.
+    /// If message `seq` definitely precedes the user's first join and must be hidden from them,
+    /// returns the op that added the user.
     fn join_after(&self, conv: ConversationRef, user: UserRef, seq: u64) -> Option<u32> {
         let membership = self.memberships.get(conv);
         let first = membership.initial_members.as_ref()?;

@@ -115,8 +115,8 @@ fn collect_replicas(history: &History) -> BTreeMap<(u32, u8), ReplicaChanges> {
 }
 
 impl ReplicaChanges {
-    /// Returns whether the change is stored at `number`. An edit of a deleted message has hash 0
-    /// and matches any hash.
+    /// Returns whether the change with this `hash` is stored at `number`. A stored edit of a
+    /// message that was later deleted has hash 0, and matches any hash.
     fn contains(&self, number: u64, hash: u64) -> bool {
         self.changes.get(&number).is_some_and(|change| change.hash == hash || change.hash == 0)
     }
@@ -191,8 +191,10 @@ impl ReplicaChanges {
     }
 }
 
-/// Checks that each change reached every device that caught up at the end and whose user was a
-/// member throughout. Skipped if the history records no change deliveries.
+/// Checks that each change reached every device that should have it: those that caught up at the
+/// end of the run, and whose user was a member throughout.
+///
+/// The check is skipped if the history records no deliveries of changes.
 fn check_delivered(
     findings: &mut Findings,
     indexed: &IndexedHistory<'_>,

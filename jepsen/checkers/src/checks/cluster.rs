@@ -11,9 +11,9 @@ use std::hash::Hash;
 /// Checks that the successive leaderships of a shard, as reported by a majority of nodes, never
 /// decrease.
 ///
-/// Leaderships are ordered by `(term, node)`: a node with a higher id may be granted a term that
-/// already has a leader, which deposes that leader. A regression means that some node forgot a vote
-/// that it had granted.
+/// Leaderships are ordered by `(term, node)`, not by term alone. In this Raft implementation, a
+/// node with a higher id may be granted votes in a term that already has a leader, which deposes
+/// that leader. If the leadership decreases, some node has forgotten a vote that it had granted.
 pub(super) struct LeadersChecker;
 
 /// Checks that a conversation has one owning shard in each epoch of the cluster config.

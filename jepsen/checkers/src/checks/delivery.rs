@@ -87,7 +87,8 @@ struct DeliveryState<'h> {
     memberships: &'h Memberships,
     streams: StreamIndex,
     progress: Vec<DeliveryProgress>,
-    /// Devices that finally caught up, with the index of the op that recorded it.
+    /// The devices that caught up at the end of the run, each with the index of the op that
+    /// recorded it.
     caught_up: IntMap<u32, u64>,
     findings: Findings,
 }
@@ -123,7 +124,8 @@ impl<'h> DeliveryState<'h> {
                 if *seq != 0 && *seq <= self.logs.last_seq(*conv) =>
             {
                 self.check_delivery(op, *conv, *device, *connection, *seq);
-                // Order 0 marks messages such as key commits, which need no keys to be read.
+                // Messages with order number 0, such as key commits, can be read without keys, so
+                // the decryption check skips them.
                 if *order != 0 {
                     self.check_readable(op, *conv, *device, *seq, *hash != 0);
                 }
@@ -177,8 +179,10 @@ impl<'h> DeliveryState<'h> {
     }
 
     /// Checks that a device that could decrypt one message can decrypt the next, unless its user
-    /// was removed in between. A member since the conversation's creation must be able to decrypt
-    /// every message.
+    /// was removed in between.
+    ///
+    /// If the user has been a member since the conversation was created, the device must be able to
+    /// decrypt every message.
     fn check_readable(
         &mut self,
         op: &Op,
@@ -241,7 +245,8 @@ impl<'h> DeliveryState<'h> {
         });
     }
 
-    /// Checks that every device that finally caught up has received all of its messages.
+    /// Checks that every device that caught up at the end of the run has received all of its
+    /// messages.
     fn finish(&mut self) {
         for stream in 0..self.streams.len() {
             let (conv, device) = self.streams.pair(stream);
@@ -285,7 +290,8 @@ impl<'h> DeliveryState<'h> {
         }
     }
 
-    /// Checks the conversations in which a caught-up device received nothing at all.
+    /// Checks for missed messages in the conversations in which a caught-up device received nothing
+    /// at all.
     fn check_empty_streams(&mut self) {
         let mut devices = IntMap::<u32, Vec<(DeviceRef, u64)>>::default();
         for (device, op) in &self.caught_up {

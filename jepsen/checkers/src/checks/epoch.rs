@@ -12,8 +12,8 @@ use crate::verdict::{Findings, Verdict, Violation};
 
 pub(super) struct EpochChecker;
 
-/// Number of epochs before the current one that a message may still use.
-/// `docs/reference/protocol.md` says that the last four are accepted.
+/// Number of epochs before the current one that a message may still use. Together with the current
+/// epoch, these are the last four, which `docs/reference/protocol.md` says are accepted.
 const PAST_EPOCHS_MAX: u64 = 3;
 
 /// The commits that build on one epoch of one conversation.
@@ -23,7 +23,7 @@ struct EpochCommits {
     accepted: Option<(u64, u64)>,
     /// Whether some commit has an unknown outcome.
     has_indeterminate: bool,
-    /// Invocation time of the first commit that did not definitely fail.
+    /// The earliest invocation time among the commits that succeeded or whose outcome is unknown.
     invoked_at: Option<u64>,
 }
 
@@ -158,7 +158,8 @@ fn check_message_epochs(
             .or_insert_with(|| epochs_known_to_removed(indexed, conv, commit_seqs));
         let removals = removed_epochs.partition_point(|(high, _)| *high < seq);
         let removed_epoch = removals.checked_sub(1).map(|last| removed_epochs[last].1);
-        // The commit that rotates the keys still belongs to the old epoch.
+        // The commit that rotates the keys after a removal is itself sent in the old epoch, so
+        // commits are exempt from this check.
         let is_commit = commit_seqs.binary_search(&seq).is_ok();
         findings.check(
             is_commit || removed_epoch.is_none_or(|removed_epoch| epoch > removed_epoch),
@@ -212,8 +213,11 @@ fn locate_commits(
     commit_seqs
 }
 
-/// Returns, for each removal in seq order, the last seq that may precede it and the latest epoch
-/// whose keys a member removed by then definitely has.
+/// Returns one `(seq, epoch)` pair for each removal of a member, in seq order.
+///
+/// The exact position of a removal in the log may be unknown, so `seq` is the highest seq that
+/// could have been stored before the removal. `epoch` is the latest epoch whose keys are definitely
+/// known to some member who has been removed by then.
 fn epochs_known_to_removed(
     indexed: &IndexedHistory<'_>,
     conv: ConversationRef,

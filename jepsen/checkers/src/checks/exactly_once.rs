@@ -107,9 +107,11 @@ fn check_retry_response(
     }
 }
 
-/// The seq and op at which each message, and each order of a device, was first observed.
+/// Records where each message was first observed, as a seq and an op index. Records the same for
+/// each order number of each device.
 struct FirstOccurrences {
-    /// Indexed by attempt. The seq is 0 until the message is observed.
+    /// The first `(seq, op index)` of each message, indexed by its send attempt. The seq is 0 until
+    /// the message is observed.
     messages: Vec<(u64, u32)>,
     orders: IntMap<(u32, u32, u64), (u64, u32)>,
 }
@@ -210,7 +212,8 @@ impl<'h> ReplicaLog<'h> {
     }
 }
 
-/// Consecutive acknowledged messages of one conversation that a replica lost in the same way.
+/// A run of consecutive acknowledged messages of one conversation that one replica has lost, all
+/// with the same kind of anomaly.
 struct LossRun {
     anomaly: &'static str,
     acks: Vec<u64>,

@@ -20,7 +20,8 @@ impl Checker for FeedChecker {
         let mut findings = Findings::default();
         // For each conversation, the highest seq that the consumer has seen.
         let mut seen = IntMap::<u32, u64>::default();
-        // The acknowledgements not checked yet, and how many of them precede the latest request.
+        // `acknowledged` holds the acknowledged sends that have not been checked yet. `before_poll`
+        // counts those that were acknowledged before the consumer's latest request.
         let mut acknowledged = VecDeque::new();
         let mut before_poll = 0;
         for op in &indexed.history.ops {

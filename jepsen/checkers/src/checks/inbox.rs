@@ -9,7 +9,8 @@ use crate::verdict::{Findings, Verdict, Violation};
 
 /// A node may stop counting above this many unread messages (`docs/reference/rest-api.md`).
 const UNREAD_MAX: u64 = 1000;
-/// It may also stop after this many of the newest messages, the user's own included.
+/// A node may also stop counting unread messages after scanning this many of the newest messages,
+/// including the user's own.
 const SCAN_MAX: u64 = 5000;
 
 pub(super) struct InboxChecker;
@@ -41,7 +42,8 @@ impl Checker for InboxChecker {
     }
 }
 
-/// Returns the highest `(acknowledged, requested)` read marks by conversation and user.
+/// Returns two seqs for each conversation and user: the highest read confirmation that was
+/// acknowledged, and the highest one that was requested.
 fn collect_read_marks(history: &History) -> IntMap<(u32, u32), (u64, u64)> {
     let mut read_marks = IntMap::<(u32, u32), (u64, u64)>::default();
     for op in &history.ops {

@@ -11,8 +11,8 @@ pub(super) struct LivenessChecker {
     pub(super) recovery_ns: u64,
 }
 
-/// Error codes that do not show progress, because the shard decided nothing. The last three come
-/// from the client library, not from a node.
+/// Error codes that mean that the shard made no decision about a send, so the response does not
+/// count as progress. The last three come from the client library, not from a node.
 const UNDECIDED_CODES: [&str; 9] = [
     "unavailable",
     "overloaded",
@@ -128,7 +128,8 @@ impl StallDetector {
         });
     }
 
-    /// Restarts the recovery clock at every phase of a fault.
+    /// Handles a phase of a fault. Each phase restarts the timers that measure how long senders
+    /// have been waiting for a shard to recover.
     fn on_fault(&mut self, op: &Op, phase: FaultPhase, keeps_quorum: bool) {
         let waiting: Vec<(u64, u64)> = self.waits.values().filter_map(|wait| wait.since).collect();
         waiting.into_iter().for_each(|since| self.check_wait(Some(since), op.time, None));

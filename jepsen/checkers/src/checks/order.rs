@@ -85,7 +85,8 @@ fn check_read(
             Violation::new(description, [u64::from(witness), op.index]).in_conversation(*conv, [known_seq, *head])
         });
     }
-    // A user who joined late or rejoined does not see earlier messages.
+    // A user who joined late or rejoined does not see earlier messages, so an empty read counts as
+    // stale only if the user's membership never changed.
     let user = indexed.history.names.user_of(*device);
     let sees_full_history = indexed.memberships.get(*conv).changes_of(user).is_empty();
     if let (Some(KnownSeq { seq: known_seq, op: witness }), true) =

@@ -79,7 +79,8 @@ struct ReceiptState<'h> {
     stable_before: u64,
     /// For each user, `(device, open connections, time of the last change)`.
     connections: IntMap<u32, Vec<(DeviceRef, u32, u64)>>,
-    /// Devices that finally caught up. Empty if the run lost a majority for good.
+    /// The devices that caught up at the end of the run. Empty if the run permanently lost a
+    /// majority.
     caught_up: IntSet<u32>,
     /// Highest confirmation acknowledged before `stable_before`, by conversation and device.
     stably_acked: IntMap<(u32, u32), ReceiptMarks>,
@@ -210,7 +211,8 @@ impl ReceiptState<'_> {
         }
     }
 
-    /// Checks that every other permanent member invoked a confirmation that covers `seq`.
+    /// Checks that a receipt that was shown to a sender is justified: every other permanent member
+    /// must have invoked a confirmation that covers `seq`.
     fn check_receipt_given(
         &mut self,
         op: &Op,
@@ -240,8 +242,10 @@ impl ReceiptState<'_> {
         });
     }
 
-    /// Extends `mark` over the confirmer's own messages that directly follow it. A sender has its
-    /// own messages, so a client may include them in a confirmation.
+    /// Returns `mark`, advanced past any of the confirming device's own messages that directly
+    /// follow it.
+    ///
+    /// A sender already has its own messages, so a client may include them in a confirmation.
     fn extend_over_own(
         &self,
         conv: ConversationRef,
@@ -312,7 +316,8 @@ impl ReceiptState<'_> {
             Violation::new(description, [u64::from(ack_op), op.index])
                 .in_conversation(conv, [delivered, read])
         });
-        // A user who joins or rejoins counts as having all earlier messages.
+        // A user who joins or rejoins counts as having all earlier messages, so their cursor may be
+        // ahead of what they confirmed. The next check therefore covers only permanent members.
         let is_permanent =
             self.memberships.get(conv).is_permanent_member(self.history.names.user_of(device));
         if is_permanent && self.memberships.connected_before_creation(device.0, conv) {
@@ -328,9 +333,12 @@ impl ReceiptState<'_> {
         }
     }
 
-    /// Checks that each stably connected, caught-up sender was notified about the last of its
-    /// messages that all other members had confirmed. Skips conversations whose membership changed,
-    /// because that changes which members a receipt depends on.
+    /// Checks that senders were notified of their receipts by the end of the run.
+    ///
+    /// For each sender that caught up and stayed connected, the check finds the sender's last
+    /// message that all other members had confirmed. The sender must have been notified of the
+    /// receipt for that message. Conversations whose membership changed are skipped, because a
+    /// membership change alters which members a receipt depends on.
     fn finish(&mut self) {
         let logs = self.logs;
         let memberships = self.memberships;

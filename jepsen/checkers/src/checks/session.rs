@@ -15,8 +15,10 @@ use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 use std::ops::Range;
 
-/// Longest gap in a device's order numbers that refusals can explain, such as those it collects
-/// while out of a group. A longer gap is always a violation.
+/// The longest gap in a device's stored order numbers that refused sends can explain. A longer gap
+/// is always a violation.
+///
+/// Sends are refused, for example, while the device's user is not in the group.
 const REFUSED_GAP_MAX: u64 = 1 << 20;
 
 pub(super) struct SessionChecker;
@@ -50,8 +52,9 @@ fn check_write_order(findings: &mut Findings, logs: &ObservedLogs, attempts: &Se
                      their order numbers";
                 Violation::new(description, ops).in_conversation(conv, [seq, entry.seq])
             });
-            // The cluster assigns order numbers to unnumbered messages, and not every observation
-            // includes them.
+            // If a device sends a message without an order number, the cluster assigns one, but not
+            // every observation of the message includes that number. So gaps are checked only
+            // before messages that the device numbered itself.
             let is_numbered = || attempts.with_order(conv, entry.from, entry.order).is_some();
             if entry.order > order + 1
                 && is_numbered()
@@ -71,8 +74,8 @@ fn check_write_order(findings: &mut Findings, logs: &ObservedLogs, attempts: &Se
 /// Checks that unnumbered messages are stored in the order in which one connection sent them.
 fn check_unnumbered_order(findings: &mut Findings, history: &History, attempts: &SendAttempts) {
     let mut connections = IntMap::<u32, u32>::default();
-    // By device and conversation: the last connection, the highest seq that it sent, and that
-    // send's op index.
+    // For each device and conversation, holds the connection of the latest send, the highest seq
+    // among that connection's sends, and the op index of the send with that seq.
     let mut highest = IntMap::<(u32, u32), (u32, u64, u64)>::default();
     for op in &history.ops {
         match op.value {
@@ -98,8 +101,8 @@ fn check_unnumbered_order(findings: &mut Findings, history: &History, attempts: 
     }
 }
 
-/// Returns the acknowledged seq of a message that was sent exactly once. After several tries it is
-/// unknown which one took effect.
+/// Returns the acknowledged seq of a message that was sent exactly once. Returns `None` if the
+/// message was sent several times, because it is then unknown which try took effect.
 fn seq_of_single_try(
     attempts: &SendAttempts,
     conv: ConversationRef,
@@ -174,7 +177,8 @@ fn check_read(findings: &mut Findings, op: &Op, level: ReadLevel, known_seq: Opt
     }
 }
 
-/// Updates `known`: per conversation and device, the highest observed seq and its op index.
+/// Adds what `op` observed to `known`, which holds the highest observed seq and its op index for
+/// each conversation and device.
 fn observe(streams: &mut StreamIndex, known: &mut Vec<(u64, u32)>, op: &Op) {
     let device = match &op.value {
         OpValue::Send { device, .. }

@@ -109,8 +109,8 @@ pub(super) fn read_ops<'h>(
                 let after = if entries.is_empty() { *head } else { *after };
                 (*conv, history.invoked_at(op), after, entries)
             }
-            // The final reads of a conversation get the same invocation time, so that they are
-            // concurrent.
+            // All final reads of a conversation get the same invocation time, so that a checker
+            // treats them as concurrent.
             OpValue::FinalRead { conv, entries, .. } => {
                 (*conv, *first_final_read_at.entry(conv.0).or_insert(op.time), 0, entries)
             }
@@ -134,15 +134,15 @@ pub(super) fn read_ops<'h>(
     logical_ops
 }
 
-/// Returns whether a page covers everything from `after` to `head`. A late joiner's page can start
-/// later than requested.
+/// Returns whether a page contains every message after seq `after`, up to `head`. The start is
+/// checked too, because the page of a user who joined late can start later than requested.
 fn reached_head(after: u64, entries: &[MessageEntry], head: u64) -> bool {
     entries.first().is_none_or(|first| first.seq == after + 1)
         && entries.last().is_none_or(|last| last.seq == head)
 }
 
-/// Prepends the observed messages up to `after` to a read. Returns `false` if one of those seqs was
-/// never observed.
+/// Extends a read to the start of the conversation, by prepending the messages that were observed
+/// at the seqs up to `after`. Returns `false` if one of those seqs was never observed.
 pub(super) fn fill_prefix(
     logical_op: &mut LogicalOp<'_>,
     logs: &ObservedLogs,
@@ -176,8 +176,8 @@ pub(super) fn timeline(logical_ops: &[LogicalOp<'_>]) -> Vec<(u64, bool, usize)>
         ]
     };
     let mut events: Vec<_> = logical_ops.iter().enumerate().flat_map(endpoints).collect();
-    // At equal times invocations come first, so that the ops are concurrent, as they are for this
-    // crate's checkers.
+    // If an invocation and a completion have the same timestamp, the invocation is sorted first.
+    // The two ops then count as concurrent, which is also how this crate's checkers treat them.
     events.sort_by_key(|(time, is_invocation, index)| (*time, !is_invocation, *index));
     events
 }

@@ -2,8 +2,9 @@
 //! of a device.
 //!
 //! A Kafka consumer receives every message, but a device receives neither its own messages nor
-//! those sent while its user was not a member. So its own messages are inserted at their seqs, and
-//! a new consumer starts after a gap in membership.
+//! those sent while its user was not a member. The conversion therefore inserts the device's own
+//! messages into the polls at their seqs, and starts a new consumer after each gap in the user's
+//! membership.
 
 use super::logical_ops::MessageNumbers;
 use crate::history::{ConversationRef, DeviceRef, History, MessageEntry, Op, OpValue};
@@ -59,7 +60,8 @@ impl<'h> Consumers<'h> {
         Some(Poll { conv, consumer, messages })
     }
 
-    /// Advances the connection's consumer to `seq`. Returns the consumer and its previous seq.
+    /// Advances the connection's consumer to `seq`. Returns the consumer's number and the seq at
+    /// which it was before.
     fn advance(
         &mut self,
         conv: ConversationRef,

@@ -157,7 +157,8 @@ impl History {
         }
     }
 
-    /// Returns the text to show for `number` in a field of an op, unless it is a plain number.
+    /// Returns the readable form of `number` in the op field `field`, such as the name behind an
+    /// interned id or a hash in hex. Returns `None` if the field holds a plain number.
     fn label(&self, field: &str, number: u64) -> Option<String> {
         let kind = match field {
             "conv" => NameKind::Conversation,

@@ -138,7 +138,7 @@ pub enum OpValue {
         /// The sending device.
         device: DeviceRef,
         /// The order number: the device's own count of its messages to this conversation, starting
-        /// at 1. It is 0 for an unnumbered message, each try of which is a separate send.
+        /// at 1. It is 0 for an unnumbered message. Each try of such a message is a separate send.
         order: u64,
         /// The [`payload_hash`](super::payload_hash) of the message.
         hash: u64,
@@ -245,7 +245,8 @@ pub enum OpValue {
         /// The device.
         device: DeviceRef,
         /// The [`payload_hash`](super::payload_hash) of the change's author and content. Several
-        /// requests may have the same hash, and each may be applied once.
+        /// requests may have the same hash, and each of these requests is allowed to take effect
+        /// once.
         hash: u64,
         /// The change's number in the conversation if the op is ok, otherwise 0.
         number: u64,
@@ -290,8 +291,8 @@ pub enum OpValue {
         /// The hash of the edit that produced this content, or 0 if the content was erased.
         hash: u64,
     },
-    /// A conversation is created. A direct conversation is recorded as ok when the run first uses
-    /// it.
+    /// A conversation is created. For a direct conversation, a successful `Create` is recorded when
+    /// the run first uses the conversation.
     Create {
         /// The conversation.
         conv: ConversationRef,
@@ -363,14 +364,14 @@ pub enum OpValue {
     },
     /// The consumer of the event feed is about to ask for its next page.
     FeedPoll,
-    /// That page has a `message.created` event.
+    /// The page that the latest `FeedPoll` asked for has a `message.created` event.
     FeedMessage {
         /// The conversation.
         conv: ConversationRef,
         /// The message's seq.
         seq: u64,
     },
-    /// That page is empty.
+    /// The page that the latest `FeedPoll` asked for is empty.
     FeedEnd,
     /// A report of a shard's leader and term.
     Leader {
@@ -392,8 +393,8 @@ pub enum OpValue {
         /// The state digest.
         digest: u64,
     },
-    /// A shard owns a conversation from an epoch of the cluster config onwards. Record it for every
-    /// conversation, because the liveness checker measures stalls per shard.
+    /// States which shard owns a conversation, starting from an epoch of the cluster config. Record
+    /// this op for every conversation, because the liveness checker measures stalls per shard.
     Owner {
         /// The conversation.
         conv: ConversationRef,

@@ -1,14 +1,14 @@
 //! Index of every message that a device tried to send, with the combined outcome of its tries.
 //!
-//! A message is identified by conversation, device, order number and hash, or without the order
-//! number if it has none. Two payloads with the same order number are two messages, of which at
-//! most one may be stored.
+//! A message is identified by its conversation, device, order number and hash. An unnumbered
+//! message is identified by the other three. If a device sends two payloads with the same order
+//! number, they count as two messages, and at most one of them may be stored.
 
 use super::{KnownSeq, KnownSeqs, StreamIndex};
 use crate::history::{ConversationRef, DeviceRef, History, MessageEntry, Op, OpKind, OpValue};
 use crate::int_map::IntMap;
 
-/// Marks an absent attempt and the end of a list.
+/// The attempt id that stands for no attempt. It also ends a linked list of attempts.
 const NO_ATTEMPT: u32 = u32::MAX;
 
 /// One message and the outcome of all its tries.

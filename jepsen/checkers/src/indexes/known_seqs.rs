@@ -1,5 +1,7 @@
-//! Tracks the highest seq of each conversation that any op observed before a given time. This is
-//! the real-time lower bound for ops invoked at that time.
+//! Tracks the highest seq of each conversation that any op observed before a given time.
+//!
+//! An op that is invoked at that time must be ordered after the message with that seq, so the seq
+//! is a lower bound for the op.
 
 use super::observations;
 use crate::history::{ConversationRef, History, Op, OpKind, OpValue};
@@ -26,7 +28,8 @@ struct HighestSeq {
     seq: u64,
     /// Index of the op that observed `seq`.
     op: u32,
-    /// Seq and op index observed at `time`, which count only after `time`.
+    /// A seq that was observed exactly at `time`, and the index of the op that observed it. A query
+    /// at the same time is concurrent with that op, so only later queries see this seq.
     pending: (u64, u32),
     time: u64,
 }

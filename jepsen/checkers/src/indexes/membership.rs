@@ -1,8 +1,9 @@
 //! Index of who was definitely a member of a conversation at a given seq or time.
 //!
-//! The history rarely gives the exact seq of a membership change. It took effect after every seq
-//! observed before its invocation, and before every message sent after its completion. Both bounds
-//! are stored, and queries give an answer only when it is certain.
+//! The history rarely gives the exact seq of a membership change, but it gives two bounds. The
+//! change took effect after every seq that was observed before the change was invoked, and before
+//! every message that was sent after the change completed. The index stores both bounds, and
+//! queries give an answer only when it is certain.
 
 use super::{KnownSeqs, ObservedLogs, SendAttempts};
 use crate::history::{ConversationRef, History, Op, OpKind, OpValue, UserRef};
@@ -17,10 +18,10 @@ pub(crate) struct MembershipChange {
     pub(crate) succeeded: bool,
     /// Lower bound on the conversation's last seq when the change took effect.
     pub(crate) seq_min: u64,
-    /// Upper bound on the same seq.
+    /// Upper bound on the conversation's last seq when the change took effect.
     pub(crate) seq_max: u64,
     pub(crate) invoked_at: u64,
-    /// `u64::MAX` unless the change succeeded.
+    /// The completion time if the change succeeded, otherwise `u64::MAX`.
     pub(crate) completed_at: u64,
     /// Index of the completion, or of the invocation if there is none.
     pub(crate) op: u32,
@@ -128,7 +129,8 @@ impl Memberships {
         }
     }
 
-    /// Lowers each change's `seq_max`: a message sent after the change completed must follow it.
+    /// Lowers each change's `seq_max`. If a message was sent after the change completed, the change
+    /// must have taken effect before that message's seq.
     fn tighten_seq_bounds(&mut self, logs: &ObservedLogs, attempts: &SendAttempts) {
         for (index, membership) in self.by_conversation.iter_mut().enumerate() {
             if membership.changes.is_empty() {
@@ -164,8 +166,8 @@ impl Memberships {
         self.first_connected_at.get(&device).copied()
     }
 
-    /// Returns whether the device first connected before the conversation was created, and so must
-    /// receive it from seq 1.
+    /// Returns whether the device first connected before the conversation was created. Such a
+    /// device must receive the conversation's messages starting at seq 1.
     pub(crate) fn connected_before_creation(&self, device: u32, conv: ConversationRef) -> bool {
         let membership = self.get(conv);
         membership.initial_members.is_some()
@@ -188,20 +190,23 @@ impl Membership {
         })
     }
 
-    /// Returns whether no membership change can have taken effect.
+    /// Returns whether it is certain that no membership change took effect.
     pub(crate) fn is_unchanged(&self) -> bool {
         self.changes.is_empty()
     }
 
-    /// Returns whether the user is an initial member and no change to their membership can have
-    /// taken effect.
+    /// Returns whether the user is an initial member, and it is certain that no change to their
+    /// membership took effect.
     pub(crate) fn is_permanent_member(&self, user: UserRef) -> bool {
         self.initial_members.as_ref().is_some_and(|initial_members| initial_members.contains(&user))
             && self.changes_of(user).is_empty()
     }
 
-    /// If the user was definitely not a member when message `seq` committed, returns the index of
-    /// an op that shows it, or `u32::MAX` if there is no such op because the user was never added.
+    /// Returns evidence that the user was definitely not a member when message `seq` committed, or
+    /// `None` if that is not certain.
+    ///
+    /// The evidence is the index of an op that shows it. If the user was never added, there is no
+    /// such op, and the index is `u32::MAX`.
     pub(crate) fn non_member_witness(&self, user: UserRef, seq: u64) -> Option<u32> {
         let initial_members = self.initial_members.as_ref()?;
         let changes = self.changes_of(user);
@@ -239,9 +244,9 @@ impl Membership {
 
     /// Returns whether the user must eventually receive message `seq`.
     ///
-    /// If the history records no membership at all, every message is required. A removal ends the
-    /// right to messages that were not yet fetched, even if the user is added again, because a
-    /// member sees only messages sent since they joined.
+    /// If the history records no membership at all, the user must receive every message. A user who
+    /// is removed no longer has to receive the messages that they had not fetched yet. This holds
+    /// even if they are added again, because a member sees only messages sent since they joined.
     pub(crate) fn must_receive(&self, user: UserRef, seq: u64) -> bool {
         let removed_after =
             || self.changes_of(user).iter().any(|change| !change.is_join && change.seq_max >= seq);
@@ -268,8 +273,8 @@ impl Membership {
         })
     }
 
-    /// If the user was definitely removed for the whole time from `from` to `to`, returns the op
-    /// index of the removal.
+    /// If the user had been removed and was definitely not a member at any time between `from` and
+    /// `to`, returns the op index of the removal.
     pub(crate) fn removal_witness_during(&self, user: UserRef, from: u64, to: u64) -> Option<u32> {
         self.initial_members.as_ref()?;
         let changes = self.changes_of(user);

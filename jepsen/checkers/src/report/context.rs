@@ -1,5 +1,7 @@
-//! Renders the context of a violation: the nearby seqs as acknowledged and as stored on each
-//! replica, and the node log lines from around that time.
+//! Renders the context of a violation in the HTML report.
+//!
+//! The context has a table of the messages at nearby seqs, as they were acknowledged and as each
+//! replica stores them, and the lines that the nodes logged around that time.
 
 use super::{NodeLog, escape};
 use crate::history::{ConversationRef, History, MessageEntry, OpKind, OpValue};

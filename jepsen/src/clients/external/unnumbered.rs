@@ -1,8 +1,9 @@
 //! An external client that pipelines messages without order numbers.
 //!
 //! It sends bursts without waiting for responses, and resends unanswered messages with the same id,
-//! on the next connection if necessary. Each attempt is recorded as its own op, because only
-//! messages sent once on one connection must keep their order.
+//! on the next connection if necessary. Such messages must keep their order only if each was sent
+//! once and on the same connection. Each attempt is therefore recorded as its own op, so that the
+//! checker can tell which messages those are.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use tokio::time::{Instant, sleep};
 use super::{ExternalClient, RETRY_INTERVAL, SendResponse, TestMessage, wait_for_response};
 use crate::clients::population::unnumbered_message_id;
 
-/// Messages per rate limiter permit. Few devices use this mode, so each sends a burst.
+/// The number of messages sent for each permit of the rate limiter. Few devices send unnumbered
+/// messages, so each of them sends a burst.
 const BURST_SIZE: usize = 5;
 /// Maximum number of unanswered messages per conversation.
 const IN_FLIGHT_MAX: usize = 40;

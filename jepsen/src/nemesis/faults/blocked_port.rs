@@ -1,4 +1,5 @@
-//! A firewall that blocks one node's peer port. The node can still connect to the others.
+//! A fault that blocks incoming connections to one node's peer port with a firewall. The node can
+//! still connect to the others.
 
 use crate::cluster::{Cluster, HarnessError, Host, PEER_PORT};
 use crate::nemesis::schedule::{FaultImpact, FaultSpec};

@@ -1,8 +1,8 @@
 //! Rotates the cluster's CA while one node is isolated. The rotation must wait for the node and
 //! finish once it is reconnected.
 //!
-//! Clients that trust the old CA keep working only until the next rotation, so this fault runs once
-//! per run.
+//! Clients that trust the original CA keep working after one rotation but not after a second, so
+//! this fault is injected only once per run.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use crate::rng::SeededRng;
 use super::partition::{PartitionFault, PartitionShape};
 
 const NAME: &str = "ca-rotation";
-/// A rotation that is not waiting for the isolated node by then has not started.
+/// How long to wait for the cluster to report that the rotation is waiting for the isolated node.
+/// After this time, the rotation counts as not started.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the rotation is kept waiting for the isolated node.
 const PARTITION_HOLD: Duration = Duration::from_secs(5);
@@ -36,9 +37,10 @@ impl CaRotation {
         Self { partition: PartitionFault::new(NAME, PartitionShape::Isolate), generations: None }
     }
 
-    /// Rotates the CA and returns the new generation. Rotation is refused while a node is known to
-    /// be unreachable, so it must be requested right after `node` is isolated, before the cluster
-    /// notices.
+    /// Rotates the CA and returns the new generation.
+    ///
+    /// The cluster refuses a rotation while it knows that a node is unreachable. The rotation must
+    /// therefore be requested right after `node` is isolated, before the cluster notices.
     fn rotate(
         &mut self,
         cluster: &mut Cluster,
@@ -71,7 +73,8 @@ impl CaRotation {
     }
 }
 
-/// Runs `cert ls` through node `via`. An isolated node would not know of the rotation.
+/// Runs `cert ls` through node `via`. Do not pass the isolated node, which would not know of the
+/// rotation.
 fn list_certificates(cluster: &mut Cluster, via: u8) -> Result<Value, HarnessError> {
     cluster.admin_via(&["cert", "ls"], via)
 }
@@ -102,8 +105,8 @@ impl Fault for CaRotation {
         let before = generation(&list_certificates(cluster, 1)?);
         let before = before
             .ok_or_else(|| SkippedFault::new("the cluster was not bootstrapped with synod init"))?;
-        // Do not isolate the metadata group's leader: its absence would be noticed before the
-        // rotation starts.
+        // Do not isolate the metadata group's leader. The cluster would notice its absence before
+        // the rotation starts, and refuse the rotation.
         let meta_leader = cluster.leaders().get(&0).map(|(node, _)| *node);
         let mut others = cluster.all_nodes();
         others.retain(|node| Some(*node) != meta_leader);

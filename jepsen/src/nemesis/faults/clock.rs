@@ -11,7 +11,7 @@ const SECOND_NS: i64 = 1_000_000_000;
 const JUMP_SECONDS_MAX: u64 = 3600;
 /// The offset of a strobing clock in each direction.
 const STROBE_NS: i64 = 60 * SECOND_NS;
-/// The time between two strobe flips.
+/// How long a strobing clock stays ahead or behind before it flips to the other side.
 const STROBE_PERIOD_NS: i64 = SECOND_NS / 20;
 /// The drift of the wall clock, fast or slow.
 const WALL_DRIFT_PPM: i64 = 50_000;

@@ -3,10 +3,11 @@
 //! The node may refuse to start, naming the corrupt location, or it may serve. Both are acceptable
 //! as long as the checkers find no violation.
 //!
-//! Healing follows `docs/operations/scaling.md`. A node that keeps refusing is replaced: its
-//! directory is emptied and it joins with a token from `synod node replace`. If a node repaired
-//! itself, the data that it quarantined is removed. A corruption is reverted only if the node
-//! serves with it, so that corruptions do not accumulate on a majority of disks during a run.
+//! Healing follows `docs/operations/scaling.md`. A node that keeps refusing to start is replaced:
+//! its directory is emptied and it joins with a token from `synod node replace`. If a node repaired
+//! itself, the data that it quarantined is removed. The harness reverts the corruption only if the
+//! node is serving with the corrupt file. Because healing removes the corruption in each case,
+//! corruptions do not accumulate on a majority of disks during a run.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::nemesis::schedule::{FaultImpact, FaultSpec};
 use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
 use crate::rng::SeededRng;
 
-/// Time allowed for a node to become ready or exit. It spends 30 s trying to rejoin as a new node.
+/// Time allowed for a node to become ready or exit. This includes the 30 s that a node spends
+/// trying to rejoin as a new node.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -55,14 +57,15 @@ fn wait_until_ready_or_exited(cluster: &mut Cluster, node: u8) -> bool {
     is_ready.unwrap_or(false)
 }
 
-/// `path` is relative to the data directory.
+/// Returns whether `path`, which is relative to the data directory, is a file of the journal.
 fn is_journal_file(path: &str) -> bool {
     path.starts_with("journal/")
 }
 
 impl Fault for CorruptionFault {
     fn spec(&self) -> FaultSpec {
-        // Replacing a node needs all the others.
+        // This fault may end with the node being replaced, which needs all other nodes to be
+        // available. So no other fault may take a node down at the same time.
         FaultSpec { name: self.name, impact: FaultImpact::Exclusive, targets_leader: false }
     }
 
@@ -122,8 +125,8 @@ impl Fault for CorruptionFault {
     fn heal(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
         let Some((victim, corruption)) = self.injected.take() else { return Ok(()) };
         if !wait_until_ready_or_exited(cluster, victim) {
-            // Restart it as a service manager would. A node that exited on a corrupt journal
-            // rejoins at the next start.
+            // Restart the node as a service manager would. A node that exited because of a corrupt
+            // journal rejoins at its next start.
             cluster.collect_exits();
             cluster.start(victim)?;
         }

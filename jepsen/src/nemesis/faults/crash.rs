@@ -92,8 +92,8 @@ impl Fault for CrashFault {
             if !is_down {
                 return Err(format!("n{id} is still running"));
             }
-            // A request to a dead node fails immediately. One to a paused node would have to time
-            // out.
+            // Probe only nodes that were killed. A request to a dead node fails immediately, but a
+            // request to a paused node would have to time out.
             if matches!(self.kind, CrashKind::Kill | CrashKind::PowerLoss) && probe.is_alive(*id) {
                 return Err(format!("n{id} still responds"));
             }

@@ -1,4 +1,5 @@
-//! Name servers fall silent, and then two nodes pause for long enough to lose their connections.
+//! A DNS fault: the name servers stop responding, and then two nodes are paused for long enough to
+//! lose their connections.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use crate::nemesis::schedule::{FaultImpact, FaultSpec};
 use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
 use crate::rng::SeededRng;
 
-/// How long each node is paused, and the time before the next one is.
+/// How long each node is paused, and also how long to wait before pausing the next one.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]

@@ -1,7 +1,8 @@
-//! Adds a node while the busiest leader is isolated from all nodes, including the new one.
+//! Adds a node while the node that leads the most groups is isolated from all other nodes,
+//! including the new one.
 //!
-//! Each installation adds one of the plan's joining nodes. Healing waits until voters have been
-//! moved to it.
+//! Each time the fault is installed, it adds one of the plan's joining nodes. Healing waits until
+//! voters have been moved to the new node.
 
 use crate::cluster::{Cluster, HarnessError};
 use crate::nemesis::schedule::{FaultImpact, FaultSpec};
@@ -27,8 +28,8 @@ impl GrowthFault {
         }
     }
 
-    /// Creates the join token before the partition, so that it may list the isolated node as a
-    /// contact.
+    /// Adds a node during a partition. The join token is created before the partition, so it may
+    /// list the isolated node as a contact.
     fn add_node_during_partition(
         &mut self,
         cluster: &mut Cluster,
@@ -38,8 +39,8 @@ impl GrowthFault {
         let token = cluster.create_token(&["node", "join-token"])?;
         let node = cluster.add_planned_node()?;
         let installed = self.partition.install(cluster, rng, scope);
-        // Start the node even if the partition failed, because it already counts as part of the
-        // cluster.
+        // Start the node even if installing the partition failed, because the node already counts
+        // as part of the cluster.
         cluster.join_with_empty_disk(node, token)?;
         installed?;
         let victim = scope.victims[0];

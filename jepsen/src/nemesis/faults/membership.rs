@@ -22,11 +22,14 @@ const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(in crate::nemesis) enum OperatorAction {
     /// Drains a node of all leadership. Healing undrains it.
     Drain,
-    /// Transfers to one node the leadership of every shard in which it is a voter. The cluster soon
-    /// balances it back.
+    /// Transfers to one node the leadership of every shard in which that node is a voter. The
+    /// cluster soon rebalances the leadership again.
     Transfer,
-    /// Starts decommissioning a node, which moves its voters to other nodes. One shard is frozen,
-    /// so that the node is never removed. Healing cancels the decommission.
+    /// Starts decommissioning a node, which moves its voters to other nodes.
+    ///
+    /// One of the node's shards is first frozen with `synod shard freeze`. The node therefore stays
+    /// a voter of that shard and is never removed from the cluster. Healing cancels the
+    /// decommission.
     MoveVoters,
 }
 
@@ -38,7 +41,7 @@ pub(in crate::nemesis) struct OperatorFault {
     node: u8,
     /// The shards in which the node was a voter before the action.
     voter_shards: Vec<u64>,
-    /// The shards that the node was seen to take over.
+    /// The shards whose leadership the node was observed to take over.
     transferred: Vec<u64>,
     started: bool,
     /// Whether a decommission was requested.
@@ -70,7 +73,11 @@ impl OperatorFault {
         led.map(|(group, _)| u64::from(group)).collect()
     }
 
-    /// Watches each transfer before it asks for the next, since the first may be undone by then.
+    /// Transfers the leadership of the shards one at a time, and waits to observe each transfer
+    /// before it requests the next.
+    ///
+    /// Checking only at the end would not work, because the cluster may have rebalanced the first
+    /// shard's leadership again by then.
     fn transfer_leadership(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
         let node = cluster.node_id(self.node).to_string();
         let already_led = self.led_groups(cluster);
@@ -94,8 +101,8 @@ impl OperatorFault {
             OperatorAction::Transfer => self.transfer_leadership(cluster)?,
             OperatorAction::MoveVoters => {
                 cluster.admin(&["shard", "freeze", &self.voter_shards[0].to_string()])?;
-                // A move in progress continues despite the freeze, and could remove the node's last
-                // voter.
+                // A voter move that is already in progress continues even though the shard is now
+                // frozen. That move could remove the node's last voter, so give up in that case.
                 if !cluster.rebalance_idle()?
                     || !self.current_voter_shards(cluster)?.contains(&self.voter_shards[0])
                 {

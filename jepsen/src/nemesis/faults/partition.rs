@@ -183,8 +183,8 @@ impl Fault for PartitionFault {
         }
         let probe = cluster.probe();
         if let Some((victim, others)) = &self.isolated {
-            // Another fault may have killed or paused some of these nodes. Ignore those that do not
-            // respond.
+            // Ask the other nodes whether they consider the isolated node alive. Another fault may
+            // have killed or paused some of them, so ignore those that do not respond.
             let reporting = |alive| {
                 let reporting = others
                     .iter()

@@ -10,7 +10,7 @@ use crate::nemesis::schedule::{FaultImpact, FaultSpec};
 use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
 use crate::rng::SeededRng;
 
-/// Time allowed for the latest new node to receive its voters.
+/// Time allowed for the cluster to move voters to the most recently added node.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -28,7 +28,8 @@ pub(in crate::nemesis) enum Departure {
 pub(in crate::nemesis) struct ReplacementFault {
     name: &'static str,
     departure: Departure,
-    /// The node number and the old node's id.
+    /// The harness's number for the node that is replaced, and the id that the node had in the
+    /// cluster before.
     removed: Option<(u8, u64)>,
 }
 
@@ -88,7 +89,7 @@ impl Fault for ReplacementFault {
             Departure::DiskLost => {}
             Departure::Decommissioned => {
                 // Cancel the decommission if it has not finished. It may finish at any moment, so
-                // check again afterwards.
+                // check again afterwards whether the node is still a member.
                 let undo = ["node", "decommission", &id.to_string(), "--undo"];
                 let undone = if cluster.is_known(id, node) {
                     cluster.admin(&undo).map(drop)
@@ -102,8 +103,8 @@ impl Fault for ReplacementFault {
                 }
             }
         }
-        // The next fault may destroy another replica, so wait. Continue even if another fault keeps
-        // the cluster unhealthy.
+        // Wait until the cluster is healthy, because the next fault may destroy another replica. If
+        // another fault keeps the cluster unhealthy, continue anyway.
         wait_until_healthy(cluster);
         Ok(())
     }

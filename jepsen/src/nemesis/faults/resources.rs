@@ -10,7 +10,8 @@ use crate::rng::SeededRng;
 
 /// The CPU limit, in percent of one core.
 const CPU_PERCENT: u64 = 15;
-/// The step by which the memory limit exceeds current usage.
+/// The memory limit starts this far above current usage, and is raised in steps of this size until
+/// the kernel accepts it.
 const MEMORY_SPARE_BYTES: u64 = 1 << 20;
 const MEMORY_LIMIT_TRIES_MAX: u64 = 64;
 /// The number of additional files that the node may open.
@@ -107,8 +108,8 @@ impl Fault for ResourceFault {
                     .as_ref()
                     .ok_or_else(|| SkippedFault::new("the node is not running"))?;
                 let anonymous = anonymous_memory(process.pid())?;
-                // Kernel memory counts too and its size is unknown, so find the lowest limit that
-                // the kernel accepts.
+                // Kernel memory also counts towards the limit, and its size is unknown. So try
+                // increasing limits until the kernel accepts one.
                 let limits =
                     (1..=MEMORY_LIMIT_TRIES_MAX).map(|step| anonymous + step * MEMORY_SPARE_BYTES);
                 let limit = limits

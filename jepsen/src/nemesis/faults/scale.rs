@@ -1,9 +1,11 @@
-//! Adds all of the plan's joining nodes and decommissions them again, within one installation.
+//! A fault that grows and shrinks the cluster: a single installation adds all of the plan's joining
+//! nodes and decommissions them again.
 //!
-//! While the shards move in either direction, one of the added nodes is isolated and then one of
-//! the initial nodes is killed. At the larger size, each shard must run only on its replicas, and
-//! the initial nodes must return the space of the shards that they gave away. If a step does not
-//! finish, healing fails, which makes the run a violation.
+//! Shards move both while the cluster grows and while it shrinks. During each of these two phases,
+//! one of the added nodes is isolated and then one of the initial nodes is killed. Once the cluster
+//! has grown, each shard must run only on the nodes that are assigned as its replicas, and the
+//! initial nodes must free the disk space of the shards that moved away from them. If a step does
+//! not finish, healing fails, which makes the run a violation.
 
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ pub(crate) const SCALE_CYCLE: &str = "scale-cycle";
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time allowed for a kill or a partition to be observed.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node then stays dead or isolated.
+/// How long a node stays dead or isolated after the effect has been observed.
 const OUTAGE: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -41,7 +43,8 @@ impl ScaleCycle {
         let added = add_nodes(cluster)?;
         self.isolate_then_kill(cluster, *rng.pick(&added), *rng.pick(&initial), rng)?;
         wait_until_balanced(cluster)?;
-        // The workload only adds messages, so the tables shrink only if replicas are deleted.
+        // Check that the initial nodes have deleted the replicas that moved away. The workload only
+        // adds messages, so nothing else can make their tables shrink.
         let shrunk = format!("the tables of the initial nodes use less than {before} KiB");
         let after = wait_for(&shrunk, || table_kib(cluster, &initial).filter(|kib| *kib < before))?;
         self.evidence
@@ -64,7 +67,8 @@ impl ScaleCycle {
         wait_until_balanced(cluster)
     }
 
-    /// Injects the two faults one after the other, because two nodes may be a majority of a shard.
+    /// Isolates one node and then kills one. The two faults do not overlap, because two nodes may
+    /// be a majority of a shard's replicas.
     fn isolate_then_kill(
         &mut self,
         cluster: &mut Cluster,
@@ -103,7 +107,8 @@ fn add_nodes(cluster: &mut Cluster) -> Result<Vec<u8>, HarnessError> {
     Ok(added)
 }
 
-/// Waits until no move is left, and the nodes run as many replicas as the shards should have.
+/// Waits until no voter move is left, and the total number of replicas on all nodes equals the
+/// number of shards times the replication factor.
 fn wait_until_balanced(cluster: &mut Cluster) -> Result<(), HarnessError> {
     let probe = cluster.probe();
     let nodes = cluster.all_nodes();

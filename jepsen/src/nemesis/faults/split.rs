@@ -53,7 +53,7 @@ impl Fault for SplitFault {
         };
         let middle = first + (end - first) / 2;
         let half = format!("{middle}-{}", end - 1);
-        // Naming the slots makes the command idempotent.
+        // `admin` may retry the command. Passing the slots explicitly makes the command idempotent.
         let output = cluster.admin(&["shard", "split", &shard.to_string(), "--slots", &half])?;
         let to = output["to"].as_u64().and_then(|to| u32::try_from(to).ok());
         let to = to.ok_or_else(|| SkippedFault::new("the output does not name the new shard"))?;
@@ -63,8 +63,8 @@ impl Fault for SplitFault {
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
         let (to, first, end) = self.new_shard.ok_or("no split was started")?;
-        // Check this first, because `shard show` would be retried for a long time if the shard does
-        // not exist yet.
+        // First check that the new shard has a leader. If the shard does not exist yet,
+        // `shard show` fails and would be retried for a long time.
         if !cluster.leaders().contains_key(&to) {
             return Err(format!("shard {to} has no leader"));
         }

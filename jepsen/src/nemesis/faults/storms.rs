@@ -17,9 +17,11 @@ const LEADER_KILLS: u32 = 3;
 /// How long clients are cut off. Longer than any client waits before reconnecting.
 const CLIENT_OUTAGE: Duration = Duration::from_millis(5500);
 
-/// How long a node stays down. With a short log, the entries that it needs are purged by then.
+/// How long a node stays down in a snapshot storm. If the nodes are configured to keep only a short
+/// log, the others purge the entries that the node needs within this time.
 const SNAPSHOT_DOWNTIME: Duration = Duration::from_secs(10);
-/// A node that is ready again has caught up, but its metrics may lag by this much.
+/// How long to wait for a node's metrics to be up to date. A node that is ready again has caught
+/// up, but its metrics may not show that yet.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of nodes that a snapshot storm takes down, one at a time.
 const SNAPSHOT_NODES: usize = 2;
@@ -108,7 +110,8 @@ impl StormFault {
             cluster.kill(node)?;
             sleep(SNAPSHOT_DOWNTIME);
             restart(cluster, node)?;
-            // The restart reset the node's counters.
+            // The restart reset the node's counters, so they count only snapshots received since
+            // then.
             let count = || {
                 probe.metrics(node).ok().map(|page| sum_counter(&page, SNAPSHOTS_RECEIVED) as u64)
             };

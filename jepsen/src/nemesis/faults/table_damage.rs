@@ -1,11 +1,12 @@
-//! Damages a table file of running nodes.
+//! A fault that damages a table file on one or more running nodes.
 //!
-//! Nothing is restarted or reverted. A node must find the damage, keep serving, and fetch the rows
-//! from another replica, so it is a violation if it exits or if its shards stall.
+//! The harness neither restarts the node nor reverts the damage. The node must find the damage,
+//! keep serving, and fetch the rows from another replica. It is a violation if the node exits or if
+//! its shards stall.
 //!
-//! A node notices a bad block only when it reads it from the disk. The fault therefore picks a new
-//! file, which a merge will read soon. New files appear only when a node flushes its write buffer,
-//! so a scenario should set a short `erase_within_seconds`.
+//! A node notices a bad block only when it reads the block from the disk. The fault therefore picks
+//! a new file, which a merge will read soon. New files appear only when a node flushes its write
+//! buffer, so a scenario should set a short `erase_within_seconds` to make flushes frequent.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
@@ -18,19 +19,20 @@ use crate::nemesis::schedule::{FaultImpact, FaultSpec};
 use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
 use crate::rng::SeededRng;
 
-/// A smaller file may be a single block, which would have the same rows on every node.
+/// The minimum size of a file to damage. A smaller file may consist of a single block, and the
+/// damage would then affect the same rows on every node.
 const FILE_BYTES_MIN: u64 = 32 << 10;
-/// Counts the files in which a node has found damage.
+/// The name of the metric that counts the files in which a node has found damage.
 const DAMAGED_FILES: &str = "synod_tables_damaged_files_total";
 
-/// What happens to which nodes.
+/// The kind of damage, and the nodes that it affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::nemesis) enum TableDamageKind {
     /// A bit flips on one node.
     BitOnOne,
-    /// A file of one node loses its end.
+    /// A file of one node is truncated.
     TailOnOne,
-    /// A bit flips on every node, each in other rows.
+    /// A bit flips on every node, in different rows on each.
     BitOnAll,
 }
 
@@ -51,7 +53,7 @@ impl TableDamageFault {
 /// Returns the path and size of the node's newest table file that has many blocks.
 fn newest_large_file(cluster: &Cluster, node: u8) -> Result<(PathBuf, u64), SkippedFault> {
     let is_table_file = |path: &str| path.starts_with("tables/") && path.ends_with(".sst");
-    // Sorted by name, which is a number that ascends.
+    // The files are sorted by name. Names are ascending numbers, so the newest file is last.
     let files = list_files(&cluster.data_dir(node), &is_table_file);
     let newest = files.into_iter().rfind(|(_, bytes)| *bytes >= FILE_BYTES_MIN);
     newest.ok_or_else(|| SkippedFault::new(format!("n{node} has no large table file yet")))
@@ -73,7 +75,8 @@ fn damage(path: &Path, offset: u64, kind: TableDamageKind) -> std::io::Result<()
 
 impl Fault for TableDamageFault {
     fn spec(&self) -> FaultSpec {
-        // A repair needs the other replicas.
+        // A node needs the other replicas to repair the damage, so no other fault may take a node
+        // down at the same time.
         FaultSpec { name: self.name, impact: FaultImpact::Exclusive, targets_leader: false }
     }
 
@@ -89,7 +92,8 @@ impl Fault for TableDamageFault {
     ) -> Result<InstalledFault, SkippedFault> {
         let target = if self.kind == TableDamageKind::BitOnAll { Target::All } else { Target::One };
         let nodes = target.choose(cluster, rng, scope)?;
-        // Looked up first, so that a skipped fault has damaged nothing.
+        // Look up the files of all nodes before damaging any. If a lookup fails and the fault is
+        // skipped, nothing has been damaged.
         let mut files = Vec::new();
         self.victims.clear();
         for &node in &nodes {
@@ -98,7 +102,8 @@ impl Fault for TableDamageFault {
         }
         let mut details = Vec::new();
         for (part, (node, (path, bytes))) in (0..).zip(nodes.iter().zip(files)) {
-            // A file is sorted by key, so different parts of the nodes' files have different rows.
+            // Damage a different part of each node's file. Files are sorted by key, so this affects
+            // different rows on each node.
             let part_bytes = bytes / nodes.len() as u64;
             let offset = part * part_bytes + rng.below(part_bytes);
             damage(&path, offset, self.kind).context(path.display())?;
@@ -118,7 +123,7 @@ impl Fault for TableDamageFault {
         Ok(format!("{} found the damage", format_nodes(&nodes)))
     }
 
-    /// The nodes repair themselves.
+    /// Does nothing, because the nodes repair themselves.
     fn heal(&mut self, _cluster: &mut Cluster) -> Result<(), HarnessError> {
         Ok(())
     }

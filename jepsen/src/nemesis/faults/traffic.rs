@@ -31,7 +31,8 @@ pub(in crate::nemesis) enum NetworkFaultKind {
     MtuBlackHole,
 }
 
-/// With more loss than this, TCP barely makes progress.
+/// The number of packets per 1,000 that are lost. With more loss than this, TCP barely makes
+/// progress.
 const LOST_PER_MILLE: u32 = 100;
 const DUPLICATED_PER_MILLE: u64 = 100;
 const CORRUPTED_PER_MILLE: u64 = 20;

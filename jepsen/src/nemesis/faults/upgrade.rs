@@ -42,8 +42,10 @@ fn parse_level(status: &Value) -> Result<u64, HarnessError> {
         .ok_or_else(|| HarnessError::new("the upgrade status has no feature level"))
 }
 
-/// Returns the feature level if it is the highest that every node supports. A release without new
-/// formats does not raise it.
+/// Checks that the cluster's feature level equals the highest level that each node supports, and
+/// returns the level.
+///
+/// If the new release has no new formats, this is the same level as before the upgrade.
 fn check_level_is_highest(status: &Value) -> Result<u64, String> {
     let level = parse_level(status).map_err(|error| error.to_string())?;
     let nodes = status["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -84,8 +86,8 @@ impl UpgradeFault {
             }
         }
         let rolled_back = self.roll_back_and_forward(cluster)?;
-        // A retry after a successful attempt is refused, so check the level instead of trusting the
-        // result.
+        // `admin` retries the command, and a retry after a successful attempt is refused. So check
+        // the feature level instead of trusting the command's result.
         let finished = cluster.admin(&["upgrade", "finish"]);
         if check_level_is_highest(&upgrade_status(cluster)?).is_err() {
             finished?;
@@ -100,13 +102,14 @@ impl UpgradeFault {
         ))
     }
 
-    /// Restarts the busiest leader with the previous release, on what the next one has written, and
-    /// upgrades it again. Returns that node.
+    /// Rolls the busiest leader back and upgrades it again. Returns that node. While rolled back,
+    /// the node runs the previous release on data that the next release has written.
     fn roll_back_and_forward(&self, cluster: &mut Cluster) -> Result<u8, HarnessError> {
         let node = cluster.busiest_leader().ok_or_else(|| HarnessError::new("no node leads"))?;
         cluster.use_previous_release(node);
         restart(cluster, node)?;
-        // Whether this is refused or has nothing to do, it must leave the level alone.
+        // While a node is rolled back, this command is either refused or has nothing to do. In both
+        // cases it must not change the feature level.
         let _ = cluster.admin(&["upgrade", "finish"]);
         if parse_level(&upgrade_status(cluster)?)? != self.previous_level {
             return Err(HarnessError::new("the feature level rose while a node was rolled back"));
@@ -162,7 +165,8 @@ impl Fault for UpgradeFault {
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
         let status = upgrade_status(cluster).map_err(|error| error.to_string())?;
         let level = check_level_is_highest(&status)?;
-        // A build with the same version number only stands in for a release with new formats.
+        // If the current and the next binary have the same version number, the next one is a test
+        // build that simulates a release with new formats. The feature level must then have risen.
         let ClusterPlan { synod, next_release, .. } = cluster.plan();
         if level == self.previous_level
             && next_release.as_deref().map(version) == Some(version(synod))

@@ -42,7 +42,7 @@ impl Ejabberd {
             "hosts": ["localhost"],
             "loglevel": "error",
             "certfiles": [certificate, key],
-            // Otherwise each connection loads all root certificates of the machine.
+            // Without `ca_file`, each connection would load all root certificates of the machine.
             "ca_file": certificate,
             "listen": [{ "ip": "127.0.0.1", "port": port(0, 0), "module": "ejabberd_c2s", "tls": true }],
             "auth_method": "sql",
@@ -142,7 +142,8 @@ impl Connection {
         Ok(self.xml.get_mut().flush().await?)
     }
 
-    /// Writes `xml` and reads up to the element named `response`. Returns the bodies on the way.
+    /// Writes `xml` and reads up to the element named `response`. Returns the message bodies that
+    /// were read until then.
     async fn request(&mut self, xml: &str, response: &str) -> Result<Vec<String>> {
         self.write(xml).await?;
         let mut bodies = Vec::new();
@@ -170,7 +171,8 @@ impl Connection {
             buffer.clear();
             let closed = match self.xml.read_event_into_async(&mut buffer).await? {
                 Event::Start(tag) => {
-                    // The stream's root stays open.
+                    // Do not track the stream's root element, which stays open for the whole
+                    // connection.
                     open.extend(
                         Some(tag.name().as_ref().to_owned()).filter(|it| it != "stream:stream"),
                     );
@@ -194,7 +196,8 @@ impl Connection {
         }
     }
 
-    /// Joins a room, and waits for its subject, which comes last.
+    /// Joins a chat room. Waits for the room's subject, which is the last thing that the server
+    /// sends in response to a join.
     async fn join(&mut self, room: &str, user: usize) -> Result<()> {
         let muc = "<x xmlns='http://jabber.org/protocol/muc'/>";
         self.request(&format!("<presence to='{room}/u{user}'>{muc}</presence>"), "message").await?;
@@ -245,12 +248,13 @@ impl System for Ejabberd {
 pub struct EjabberdSender {
     connection: Connection,
     to: String,
-    /// The `type` of its messages.
+    /// The XMPP `type` attribute of this sender's messages.
     kind: &'static str,
 }
 
 impl Sender for EjabberdSender {
-    /// A position in ejabberd's archive is a time in microseconds.
+    /// Returns the current time in microseconds, because ejabberd's archive uses such times as
+    /// positions.
     async fn send(&mut self, text: &str) -> Result<u64> {
         let Self { connection, to, kind } = self;
         let message = format!("<message type='{kind}' to='{to}'><body>{text}</body></message>");

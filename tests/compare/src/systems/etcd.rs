@@ -117,7 +117,8 @@ impl Sender for EtcdSender {
     }
 }
 
-// The fields of etcd's API that are used here. Its client library needs `protoc` to build.
+// The fields of etcd's API that are used here. They are declared by hand, because etcd's client
+// library needs `protoc` to build.
 
 #[derive(Message)]
 struct PutRequest {
@@ -127,7 +128,7 @@ struct PutRequest {
     value: String,
 }
 
-/// A `RangeRequest`, or without a limit a `WatchCreateRequest`.
+/// etcd's `RangeRequest`. Without a `limit`, it also serves as a `WatchCreateRequest`.
 #[derive(Message)]
 struct Range {
     #[prost(string, tag = "1")]

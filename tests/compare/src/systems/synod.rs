@@ -34,7 +34,7 @@ pub struct Synod {
 struct Frame {
     #[serde(default)]
     payload: Vec<Item>,
-    /// A history page, or what was stored while the reader was connecting.
+    /// The messages of a history page, or those that were stored while the reader was connecting.
     #[serde(default)]
     messages: Vec<Frame>,
     error: Option<Value>,
@@ -106,7 +106,8 @@ impl Synod {
             let mut request = "wss://127.0.0.1/chat?encoding=text".into_client_request()?;
             request.headers_mut().insert("authorization", format!("Bearer {token}").parse()?);
             let stream = connect_tls(&self.tls, port(user, 0)).await?;
-            // The library clears the whole buffer before each read.
+            // Use a small read buffer, because the library clears the whole buffer before each
+            // read.
             let config = WebSocketConfig::default().read_buffer_size(4096);
             Ok(client_async_with_config(request, stream, Some(config)).await?.0)
         })

@@ -32,7 +32,7 @@ pub(super) fn outcome(data: &[u8]) {
     assert_eq!(round_tripped, outcome, "the outcome round-trips");
 }
 
-/// The first byte selects a cluster command, config or outcome.
+/// Fuzzes the decoder of a cluster command, config or outcome. The first byte selects which one.
 pub(super) fn cluster(data: &[u8]) {
     let Some((selector, data)) = data.split_first() else { return };
     match selector % 3 {

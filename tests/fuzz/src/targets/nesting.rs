@@ -1,15 +1,17 @@
-//! Fuzz targets for deeply nested input, which mutating a few kilobytes of bytes does not produce.
+//! Fuzz targets for deeply nested input, which a fuzzer does not produce by mutating a few
+//! kilobytes of bytes.
 //!
-//! The input is a recipe: a number of rounds, then pairs of a kind of layer and a count. Each round
-//! wraps the document in all of these layers.
+//! The fuzzer's input is therefore a *recipe* for building a document. Its first byte is a number
+//! of rounds. Pairs of bytes follow, each with a kind of layer (such as an array) and a count. Each
+//! round wraps the document in all of these layers.
 
 use std::iter::repeat_n;
 
 use super::frames;
 
-/// No layer is added to a document of this size.
+/// Once a document has reached this size, no more layers are added to it.
 const DOCUMENT_BYTES_MAX: usize = 48 << 10;
-/// Most layers, which keeps building a document fast.
+/// Maximum number of layers, which keeps building a document fast.
 const LAYERS_MAX: usize = 8_000;
 
 /// Returns the kinds of the layers, innermost first.
@@ -37,7 +39,8 @@ pub(super) fn json(recipe: &[u8]) {
             _ => (quote("$serde_json::private::Number"), 1),
         };
     }
-    // Comparing depths finds a parser that looks inside strings long before the stack overflows.
+    // Compare the parsed depth with the written depth. This catches a parser that parses JSON
+    // inside strings, long before such a parser would overflow the stack.
     let parsed_depth = proto::json::parse(text.as_bytes()).ok().map(|value| {
         let levels = std::iter::successors(Some(&value), |level| {
             level.get(0).or_else(|| level.as_object()?.values().next())
@@ -50,14 +53,16 @@ pub(super) fn json(recipe: &[u8]) {
     frames::session_text(format!(r#"{{"payload":[{item}]}}"#).as_bytes());
 }
 
-/// Nests protobuf groups and messages. The kind selects one of the two, and the field number.
+/// Builds and decodes nested protobuf groups and messages. A layer's kind selects whether it is a
+/// group or a message, and its field number.
 pub(super) fn binary(recipe: &[u8]) {
     use prost::encoding::{WireType, encode_key, encode_varint};
     let mut bytes = Vec::new();
     for kind in layers(recipe) {
         let mut prefix = Vec::new();
         if kind % 2 == 0 {
-            // A decoder skips the group of an unknown field recursively.
+            // Use an unknown field number, because a decoder skips the group of an unknown field
+            // recursively.
             let field = 1000 + u32::from(kind);
             encode_key(field, WireType::StartGroup, &mut prefix);
             encode_key(field, WireType::EndGroup, &mut bytes);

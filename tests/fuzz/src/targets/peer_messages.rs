@@ -12,7 +12,7 @@ fn check_round_trip<M: Message + Default + PartialEq + std::fmt::Debug>(data: &[
     assert_eq!(message, round_tripped, "the message round-trips");
 }
 
-/// The first byte selects the message type.
+/// Fuzzes the decoders of the messages between nodes. The first byte selects the message type.
 pub(super) fn peer_message(data: &[u8]) {
     let Some((selector, data)) = data.split_first() else { return };
     match selector % 8 {

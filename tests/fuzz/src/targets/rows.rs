@@ -7,7 +7,7 @@ use chat::{ChangeNumber, ConversationId, Seq};
 use proto::keys::{self, Key};
 use proto::{DecodeError, backup, row};
 
-/// The first byte selects a manifest or a chunk.
+/// Fuzzes the decoder of a backup manifest or chunk. The first byte selects which one.
 pub(super) fn backup(data: &[u8]) {
     let Some((selector, data)) = data.split_first() else { return };
     if selector % 2 == 0 {
@@ -121,7 +121,8 @@ pub(super) fn row(data: &[u8]) {
     check_row(data, |it| row::decode_change(id, ChangeNumber(1), it), row::encode_change);
     check_row(data, row::decode_member_progress, |it| row::encode_member_progress(&it.0, it.1));
     check_row(data, row::decode_report, |it| row::encode_report(&it.0, it.1));
-    // These two encoders return `None` for the default value, which an empty row decodes to.
+    // These two encoders return `None` for the default value. Treat that as an empty row, which
+    // decodes to the default value.
     check_row(data, row::decode_settings, |it| row::encode_settings(*it).unwrap_or_default());
     check_row(data, row::decode_unread_block, |it| {
         row::encode_unread_block(it.clone()).unwrap_or_default()

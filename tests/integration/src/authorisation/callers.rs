@@ -132,7 +132,8 @@ pub enum AccessRule {
     GroupMembers,
     /// Allowed for the group's owner and admins.
     GroupAdmins,
-    /// Like `GroupAdmins`, but those who are authorised are then refused with this code.
+    /// Like `GroupAdmins`, but the owner and admins pass the permission check and are then refused
+    /// with this code.
     RefusedForAdmins(&'static str),
     /// Allowed for a channel's owner and admins; its other members get `posting_not_allowed`.
     ChannelPosters,
@@ -140,12 +141,13 @@ pub enum AccessRule {
     GroupOwner,
     /// Refused for all: members of the group get this code, others `not_a_member`.
     RefusedForMembers(&'static str),
-    /// Allowed for the two parties of the direct conversation; others get this code, as if it did
-    /// not exist.
+    /// Allowed for the two parties of the direct conversation. Others get this code, as if the
+    /// conversation did not exist.
     DirectParties(&'static str),
     /// Allowed for users who share a conversation with the owner.
     OwnersContacts,
-    /// Allowed for members of the group, to which the asset was sent; others get this code.
+    /// Allowed for members of the group, because the asset was sent to that group. Others get this
+    /// code.
     Recipients(&'static str),
     /// Allowed only for the owner's devices; others get this code.
     OwnerAccount(&'static str),

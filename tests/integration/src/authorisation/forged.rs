@@ -1,5 +1,5 @@
-//! Builds forged tokens that must be rejected. Tokens whose defect is not the signature are signed
-//! with the cluster's real key.
+//! Builds forged tokens that must be rejected. If a token's defect is something other than its
+//! signature, it is signed with the cluster's real key.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

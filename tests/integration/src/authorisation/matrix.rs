@@ -30,7 +30,8 @@ impl Verdict {
         }
     }
 
-    /// Returns whether this is a rate limit, which says nothing about authorisation.
+    /// Returns whether the call was refused by a rate limit. Such a result does not show whether
+    /// the caller is authorised.
     pub fn is_rate_limited(&self) -> bool {
         let Self::Refused(code) = self else { return false };
         ProblemCode::from_code(code) == Some(ProblemCode::RateLimited)

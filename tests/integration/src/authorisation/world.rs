@@ -42,7 +42,7 @@ pub struct World {
     pub ex_member_conn: Option<ChatConnection>,
     /// The group and the direct conversation.
     pub conversations: [ConversationId; 2],
-    /// The canonical id of one message in each.
+    /// The canonical id of one message in each of `conversations`.
     pub message_ids: [String; 2],
     /// An encrypted group with the same members, from which the same user was removed. Its keys
     /// were changed after that.
@@ -56,8 +56,8 @@ impl World {
     /// Creates the accounts, conversations and tokens of all callers in a running cluster.
     pub async fn create(mut cluster: Cluster) -> Self {
         let mut other_cluster = Cluster::builder().nodes(1).start().await;
-        // With the real signing key, read from a node's disk, tokens can be forged that are invalid
-        // only in their expiry or device.
+        // Read the cluster's real signing key from a node's disk. With it, the test can forge
+        // tokens whose signature is valid, and whose only flaw is their expiry or their device.
         cluster.stop_node(1).await;
         let key = forged::read_signing_key(&*cluster.open_tables(1));
         cluster.start_all().await;
@@ -115,8 +115,8 @@ impl World {
         world
     }
 
-    /// Returns whether a node knows the sessions, the removal and the messages, so that local reads
-    /// can be checked too.
+    /// Returns whether a node has applied the fixture's sessions, the member's removal and the
+    /// messages. Only then can reads with local consistency be checked on it.
     async fn has_caught_up(&self, node: u64) -> bool {
         let read = async |caller, name: &str| {
             let path = format!("/messages/{name}?consistency=local");
@@ -136,7 +136,8 @@ impl World {
         client
     }
 
-    /// Sends a request as `caller` to a node. Waits out a 429, which wrong passwords cause.
+    /// Sends a request as `caller` to a node. Requests with wrong passwords trigger a rate limit,
+    /// so after a 429 it waits and tries again.
     pub async fn request(
         &self,
         caller: CallerKind,
@@ -164,7 +165,8 @@ impl World {
         1 + (caller as u64) % self.cluster.node_ids().end()
     }
 
-    /// Returns the group's members and message texts, which no refused call may change.
+    /// Returns the group's members and message texts as one string. Tests compare it to check that
+    /// refused calls changed nothing.
     pub async fn fingerprint(&self) -> String {
         let group = self.owner.request_ok("GET", &format!("/v1/groups/{GROUP}"), None).await;
         let history = self.owner.history(GROUP).await;
@@ -177,8 +179,8 @@ impl World {
 pub fn leaks_no_secret(caller: CallerKind, response: &[u8]) -> bool {
     let owner = caller.is_owner();
     let member = caller.is_member();
-    // Use the standard library's fast search: documents are long, and a slow one would make other
-    // requests of this task time out.
+    // Convert to a string to use the standard library's fast substring search. Responses can be
+    // long, and a slow search would block this task until its other requests time out.
     let response = String::from_utf8_lossy(response);
     let contains = |secret: &str| response.contains(secret);
     (member || !contains(GROUP_SECRET))
@@ -269,7 +271,8 @@ async fn create_encrypted_group(node: SocketAddr, owner: &ExternalClient) -> Con
     let id = ConversationId::group(&chat::GroupId::parse(NAME).expect("valid"));
     assert_eq!(device.send(to(), "keys", key_change_body(id, 0, 0, "owner")).await, Ok(1));
     owner.request_ok("DELETE", &format!("/v1/groups/{NAME}/members/az-ex"), None).await;
-    // A handshake must know of the removal. The refusal returns the change number that it needs.
+    // A handshake must name a change number that includes the removal. This first attempt is
+    // refused, and the refusal carries the change number to use.
     let result = device.send(to(), "more", key_change_body(id, EPOCH - 1, 0, "owner")).await;
     let change = result.expect_err("the handshake does not know of the removal").expected;
     assert_eq!(

@@ -19,10 +19,11 @@ use synod_client::{Client, ClientEvent, Inbox, OutgoingMessage, Recipient};
 use tests::DeviceConfig;
 use tokio::sync::Semaphore;
 
-/// Messages per process run; more than any test lets it send.
+/// The maximum number of messages that one run of this process sends. It is more than any test lets
+/// the process send.
 const MESSAGES_MAX: u32 = 5_000;
-/// The most unanswered messages of one run. Enqueueing is faster than sending, so without a limit the
-/// runs would fill the outbox.
+/// The maximum number of unanswered messages in one run of this process. Enqueueing is faster than
+/// sending, so without a limit, repeated runs would fill the client's outbox.
 const UNANSWERED_MAX: usize = 64;
 /// Maximum messages that `show` reads from the store.
 const SHOW_MESSAGES_MAX: usize = 100_000;
@@ -98,8 +99,8 @@ async fn finish(file: &str, count: &str) -> Result<(), BoxError> {
             None => return Err("the client stopped unexpectedly".into()),
         }
     }
-    // The client confirms a message when the next one is requested, which may never happen for the
-    // last, so confirm it explicitly.
+    // The client confirms a message when the application asks for the next one. That may never
+    // happen after the last message, so confirm the last one explicitly.
     let conversation = device.conversation();
     if count > 0 {
         client.confirm(conversation, Seq(count), false).await?;

@@ -47,7 +47,8 @@ use synod_client::{
 };
 use tests::DeviceConfig;
 
-/// Input lines buffered before reading from standard input blocks.
+/// The number of input lines that can be buffered. When the buffer is full, the thread that reads
+/// standard input blocks.
 const INPUT_QUEUE_MAX: usize = 64;
 /// The largest page of history or search results.
 const PAGE_MESSAGES: u32 = 100;
@@ -208,7 +209,8 @@ async fn run_message_command(
     })
 }
 
-/// Stores the newest page of the cluster's history, and returns everything that is stored.
+/// Fetches the newest page of history from the cluster into the local store, and returns all items
+/// that the store has for the conversation.
 async fn timeline(client: &Client, to: Recipient) -> Result<Vec<Value>, BoxError> {
     let conversation = to.conversation(client.user());
     let query = HistoryQuery {

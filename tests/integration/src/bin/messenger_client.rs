@@ -43,11 +43,13 @@ async fn send_forever(options: MessengerOptions, name: &str) -> Result<(), BoxEr
         let id = format!("{name}-{count}");
         let mut message = NewMessage { message_id: Some(id.clone()), ..NewMessage::text(&id) };
         if count % 3 == 0 {
-            // The next file overwrites this one, so the client must have made a copy.
+            // All attachments use the same path, so the next one overwrites this file. The upload
+            // is only correct if the client copies the file when the message is queued.
             std::fs::write(&file, id.repeat(10_000))?;
             message.files.push(NewFile::new(file.to_string_lossy(), "text/plain"));
         }
-        // Waiting now and then spreads the kills over uploading, encrypting and sending.
+        // Wait for every fourth message to be sent. This way the test's kills hit the process at
+        // different stages: while it uploads, encrypts or sends.
         if count % 4 == 3 {
             messenger.messages().send(&Peer::user("bob"), message).await?;
         } else {

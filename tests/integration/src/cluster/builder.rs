@@ -13,11 +13,14 @@ use crate::TestCa;
 use crate::net::free_address;
 use crate::time::{BINARY_VARIABLE, is_virtual};
 
-/// With three replicas of each shard, a node holds three shards and asks others for two.
+/// With five nodes and three replicas of each shard, a node holds three of the shards and must ask
+/// other nodes about the remaining two.
 const DEFAULT_NODES: u64 = 5;
 
-/// All that differs from the shipped settings. The test needs to register users, to inject faults
-/// and to receive pushes. Journal segments are small, because each start fills two with zeros.
+/// The settings in which a test cluster differs from the shipped defaults.
+///
+/// Tests need to register users, to inject faults and to receive pushes. Journal segments are
+/// small, because a node fills two of them with zeros each time it starts.
 const TEST_SETTINGS: &str = r#"
 data = "data"
 cluster = { id = "test", open_registration = true }
@@ -124,7 +127,9 @@ pub(super) fn merge(settings: &mut Table, changes: Table) {
 /// Returns the binary under test. By default it is the one that cargo has built beside this test.
 fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os(BINARY_VARIABLE) {
-        // Cargo runs a test in its package's directory, but people name paths from the root.
+        // A relative path is resolved from the repository root, which is what the person who
+        // configured it expects. The working directory cannot be used, because Cargo runs a test in
+        // its package's directory.
         return PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
     }
     let test = std::env::current_exe().expect("the test has a path");

@@ -1,8 +1,8 @@
-//! The network between virtual nodes.
+//! The in-memory network between virtual nodes.
 //!
 //! It keeps the guarantees of the real transport: requests on one lane arrive in order, and only
-//! `Unreachable` means that a request was never sent. A broken link is noticed at once; slow
-//! detection, loss and one-way links are the simulator's subject.
+//! `Unreachable` means that a request was never sent. Nodes notice a broken link at once. Slow
+//! failure detection, message loss and one-way links are tested in the simulator instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use transport::peer::{Lane, LivenessEvent, NodeHealth, PeerError, PeerHandler};
 
-/// A request is on its way for a random time from 1 ms to this.
+/// The maximum latency of a request. Each request is delayed by a random time between 1 ms and this
+/// value.
 const LATENCY_MS_MAX: u64 = 3;
 const LIVENESS_EVENTS_MAX: usize = 64;
 
@@ -30,7 +31,7 @@ pub(super) struct Network(Arc<Mutex<NetworkState>>);
 #[derive(Default)]
 struct NetworkState {
     hosts: BTreeMap<u64, Host>,
-    /// By sender and receiver.
+    /// The working links, keyed by sender and receiver.
     links: BTreeMap<(u64, u64), Link>,
     /// When each link last broke.
     broken_at: BTreeMap<(u64, u64), Instant>,
@@ -56,7 +57,8 @@ struct Call {
 }
 
 impl Network {
-    /// Creates the transport of one run of `node`. It reaches nobody before [`Self::attach`].
+    /// Creates the transport for one run of `node`, from its start to its exit. The transport
+    /// cannot reach other nodes until [`Self::attach`] is called.
     pub(super) fn transport(&self, node: u64, seed: u64) -> Transport {
         Transport {
             node,
@@ -79,7 +81,8 @@ impl Network {
         state.update_links();
     }
 
-    /// Ends a run of a node. Its transport stays silent, even after the node's next start.
+    /// Disconnects a node at the end of a run. This transport stays disconnected, even after the
+    /// node has been started again.
     pub(super) fn detach(&self, transport: &Transport) {
         transport.detached.cancel();
         let mut state = self.0.lock();
@@ -89,7 +92,8 @@ impl Network {
 }
 
 impl NetworkState {
-    /// Opens and breaks links after a change of the hosts, and tells the nodes.
+    /// Opens and breaks links to match the running nodes and their partitions, and sends liveness
+    /// events to the affected nodes. Called after `hosts` has changed.
     fn update_links(&mut self) {
         let hosts = &self.hosts;
         let accepts = |node: u64, other: u64| {
@@ -152,7 +156,7 @@ async fn deliver(
     }
 }
 
-/// One run of one node's access to the [`Network`].
+/// A node's access to the [`Network`] during one run, from the node's start to its exit.
 pub(super) struct Transport {
     node: u64,
     network: Network,

@@ -1,4 +1,5 @@
-//! The virtual backend: an [`EmbeddedNode`] whose disks are in memory and survive its restarts.
+//! Runs a node of a test cluster in virtual time, as an [`EmbeddedNode`] whose disks are in memory
+//! and survive its restarts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,26 +23,29 @@ use crate::net::{self, listen_in_memory};
 use crate::time::TestClock;
 use crate::{RestClient, http};
 
-/// How long the real client waits for the response to an outgoing request.
+/// The timeout for the response to a push or webhook request. It is the same as in the HTTP client
+/// of a real node.
 const OUTGOING_TIMEOUT: Duration = Duration::from_secs(10);
-/// The write buffer and the files of the tables are small, so that a test's few rows fill several.
+/// The write buffer and the table files are kept small, so that even the few rows of a test fill
+/// several files.
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
 const TABLE_FILE_BYTES: u64 = 64 << 10;
-/// The steps of a merge that follow each drain of the write buffer.
+/// How many merge (compaction) steps the tables perform each time the write buffer has been written
+/// out.
 const MERGE_STEPS: usize = 4;
 
-/// A node in virtual time, across all its runs.
+/// A node that runs in virtual time. The same value is kept across the node's restarts.
 pub struct VirtualNode {
-    /// The files of its tables, which hold the applied state of its Raft groups.
+    /// The files of the node's tables, which hold the applied state of its Raft groups.
     pub table_files: MemoryDisk,
-    /// The files of its assets.
+    /// The files of the node's assets.
     pub blobs: MemoryDisk,
     journal: MemoryDisk,
     network: Network,
     run: Option<Run>,
 }
 
-/// A node from its start to its exit.
+/// One run of a node, from its start to its exit.
 struct Run {
     view: NodeView,
     journal: Journal,
@@ -86,13 +90,14 @@ impl VirtualNode {
     /// Flips a bit in the tables so that the row with this key cannot be read from the disk. Its
     /// neighbours in the same block are lost too. A running node may still have them in its cache.
     pub fn damage_row(&self, key: &[u8]) {
-        /// Less than the size of any block.
+        /// The distance between the offsets that are tried. It is less than the size of any block.
         const STRIDE: usize = 16;
         self.tables().flush().expect("the disk works");
         let options = TablesOptions { layout: node::ROW_LAYOUT, ..TablesOptions::default() };
         let names = self.table_files.list().expect("the disk works");
-        // The newest file that the read needs has the current version. In a file, the rows come
-        // before the filter and the index that lead to them.
+        // Search the files newest first: the newest file that the read needs has the row's current
+        // version. Within a file, search from the start: the rows come before the filter and the
+        // index, so the first offset that breaks the read is among the rows.
         for name in names.iter().rev().filter(|name| name.ends_with(".sst")) {
             let bytes = self.table_files.contents(name).expect("the file exists").len();
             let hits_row = |offset: &u64| {
@@ -109,7 +114,8 @@ impl VirtualNode {
 
     pub(super) fn start(&mut self, config: Config) {
         std::fs::create_dir_all(&config.data).expect("the directory is writable");
-        // On this thread, the system's entropy follows the test's seed.
+        // On this thread, `SystemEntropy` is derived from the test's seed, so these seeds are
+        // reproducible.
         let seed = || SystemEntropy.next_u64();
         let transport = Arc::new(self.network.transport(config.node, seed()));
         let killed = &transport.detached;
@@ -177,8 +183,8 @@ impl VirtualNode {
         self.kill();
     }
 
-    /// Ends the node as SIGKILL does, and loses all unflushed rows. Its tasks wind down later, cut
-    /// off from the network and the disks.
+    /// Ends the node as SIGKILL does, which loses all unflushed rows. The node's tasks only end
+    /// later, but they can no longer reach the network or the disks.
     pub(super) fn kill(&mut self) {
         let Some(run) = self.run.take() else { return };
         self.network.detach(&run.transport);

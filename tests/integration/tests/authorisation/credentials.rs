@@ -1,8 +1,10 @@
-//! Authentication of HTTP requests: every operation of the served OpenAPI document, with every kind
-//! of credential. `rest` checks what an authenticated user may then do.
+//! Tests the authentication of HTTP requests as a matrix: each cell calls one operation of the
+//! served OpenAPI document with one kind of credential.
+//!
+//! The `rest` module checks what an authenticated user may then do.
 //!
 //! Path parameters and bodies are invalid on purpose. A request that passes authentication thus
-//! fails validation instead of changing what other cells rely on.
+//! fails validation instead of changing state that other cells rely on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,7 +18,8 @@ use tests::{Cluster, ExternalClient, RestClient, cluster_test, jwt};
 use super::route_rules::{RULES, Rule};
 
 const SCOPES: [&str; 4] = ["users", "messages", "moderation", "events"];
-/// The codes with which authentication refuses a request, apart from a missing `Synod-User`.
+/// The error codes with which authentication refuses a request. The refusal of a missing
+/// `Synod-User` header is not in this list.
 const REFUSALS: [&str; 7] = [
     "unauthenticated",
     "session_ended",
@@ -26,14 +29,16 @@ const REFUSALS: [&str; 7] = [
     "insufficient_scope",
     "not_allowed",
 ];
-/// Fewer cells than this means that routes or credentials are missing.
+/// The minimum size of the matrix. If fewer cells are checked, some routes or credentials are
+/// missing.
 const CELLS_MIN: usize = 5000;
 
 #[derive(Debug, Clone)]
 enum TokenKind {
     /// No token, or one that the cluster does not know.
     Invalid,
-    /// A correctly signed token of a user, with the code that refuses it on user routes, if any.
+    /// A correctly signed token of a user. If user routes must refuse the token, the value is the
+    /// expected error code.
     User(Option<&'static str>),
     /// An API key with these scopes.
     Key(Vec<&'static str>),
@@ -45,7 +50,8 @@ struct Credential {
     name: String,
     kind: TokenKind,
     token: Option<String>,
-    /// The value of `Synod-User`, with the code that refuses to act as that user, if any.
+    /// The value of the `Synod-User` header, and the expected error code if acting as that user
+    /// must be refused.
     act_as: Option<(&'static str, Option<&'static str>)>,
 }
 
@@ -99,7 +105,8 @@ fn issuer_token(user: &str) -> String {
     jwt(json!({ "sub": user }))
 }
 
-/// Creates the users `active`, `suspended` and `deleted`, and returns their tokens and others.
+/// Creates the users `active`, `suspended` and `deleted`. Returns their tokens together with the
+/// other user tokens to be tested.
 async fn user_credentials(node: SocketAddr, operator: &Credential) -> Vec<Credential> {
     let user = |name, refusal, token: &str| Credential::new(name, TokenKind::User(refusal), token);
     let active = ExternalClient::register(node, "active").await;
@@ -183,8 +190,8 @@ fn documented_security(rule: Rule) -> Value {
 /// Returns every operation of `document` as `METHOD /path`, with its rule.
 ///
 /// # Panics
-/// Unless the document, the node's routers and the rules have the same routes, and the document
-/// states each rule.
+/// If the document, the node's routers and the table of rules do not all have the same routes, or
+/// if the document does not state a route's rule.
 fn operations(document: &Value) -> Vec<(String, Rule)> {
     let rules = RULES.iter().flat_map(|(rule, routes)| routes.iter().map(|route| (*route, *rule)));
     let mut rules: BTreeMap<&str, Rule> = rules.collect();
@@ -194,7 +201,8 @@ fn operations(document: &Value) -> Vec<(String, Rule)> {
             let route = format!("{} {path}", method.to_uppercase());
             let rule = rules.remove(route.as_str());
             let rule = rule.unwrap_or_else(|| panic!("add {route} to RULES in route_rules.rs"));
-            // One empty requirement also means that none is needed.
+            // In OpenAPI, a list with one empty requirement (`[{}]`) also means that no credential
+            // is needed.
             let security = Some(operation["security"].clone()).filter(|it| *it != json!([{}]));
             assert_eq!(security.unwrap_or(json!([])), documented_security(rule), "{route}");
             operations.push((route, rule));
@@ -205,16 +213,18 @@ fn operations(document: &Value) -> Vec<(String, Rule)> {
     let served = client.iter().chain(&cluster).map(|(method, path)| format!("{method} {path}"));
     let documented = operations.iter().map(|(route, _)| route.clone());
     assert_eq!(served.collect::<BTreeSet<_>>(), documented.collect(), "all routes are documented");
-    // Signing out ends the sessions that the other routes need.
+    // Test signing out last, because it ends the sessions that the other routes need.
     operations.sort_by_key(|(route, _)| route == "DELETE /v1/sessions/current");
     operations
 }
 
-/// Returns whether authentication let the request through, or how it refused it.
+/// Derives the verdict from a response: either authentication let the request through, or it
+/// refused the request with an error code.
 fn verdict(method: &str, response: &HttpResponse, expected: &Verdict) -> Verdict {
     let status = response.status;
     if method == "HEAD" {
-        // Without a body there is only the status. 404 is the handler's: there is no such upload.
+        // A response to HEAD has no body, so only its status can be checked. A 404 comes from the
+        // handler (there is no such upload), which means that authentication passed.
         return match status {
             _ if expected.status() == Some(status) => expected.clone(),
             404 => Verdict::Allowed,
@@ -226,7 +236,8 @@ fn verdict(method: &str, response: &HttpResponse, expected: &Verdict) -> Verdict
     }
     let problem = response.json();
     let code = problem["code"].as_str().unwrap_or("no code");
-    // Two cells start a backup at once. Any other retryable error would hide the verdict.
+    // Two cells start a backup at once, so "a backup is already running" is expected. Any other
+    // retryable error is a failure, because it hides whether authentication passed.
     let is_second_backup = problem["detail"].to_string().contains("a backup is already running");
     let is_unavailable = problem["retryable"] == true && !is_second_backup;
     let is_broken =

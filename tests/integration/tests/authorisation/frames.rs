@@ -1,4 +1,5 @@
-//! Authorisation of `/chat` in the specification's JSON: every client frame by every caller.
+//! Tests the authorisation of `/chat` in the JSON format of the specification. Every kind of caller
+//! sends every kind of client frame.
 
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use tests::authorisation::{AccessRule, AuthzMatrix, CallerKind, GROUP, Verdict, 
 use tests::{ChatConnection, payload_items, with_timeout};
 use tokio::time::timeout;
 
-/// How long to wait for a response that must not come, when no later response can prove its
-/// absence.
+/// How long to wait before concluding that no response will come. Used only when the test cannot
+/// prove the absence by waiting for the response to a later request.
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn check(world: &mut World, matrix: &AuthzMatrix) {
@@ -18,10 +19,12 @@ pub(crate) async fn check(world: &mut World, matrix: &AuthzMatrix) {
     check_connection_of_removed_member(world, matrix).await;
 }
 
-/// Stops compiling when a kind of JSON frame is added, as a reminder to add a case below.
+/// This function stops compiling when a kind of JSON frame is added. That is a reminder to add a
+/// test case for the new kind below.
 fn exhaustive_json_kinds(inbound: &InboundFrame) {
     match inbound {
-        // Handled by the same session core as the binary frames of these names.
+        // These frames are handled by the same session code as the binary frames with the same
+        // names.
         InboundFrame::Token { .. }
         | InboundFrame::Changes(_)
         | InboundFrame::Typing(_)
@@ -151,8 +154,9 @@ async fn check_json_confirms(
             item["conversationId"] == target.to_string() && item["error"].is_object()
         };
         let actual = if expected == Verdict::Allowed {
-            // A confirmation gets a response only if it is refused. The acknowledgement of a later
-            // message in the same conversation proves that it was not.
+            // The node responds to a confirmation only if it refuses it. So send a message to the
+            // same conversation afterwards: if its acknowledgement comes first, the confirmation
+            // was accepted.
             let message = json!({ to.0: to.1, "messageId": name(n), "messageText": "hello" });
             chat.send_items(&[confirm, message]).await;
             let is_ack =
@@ -206,8 +210,9 @@ async fn check_connection_of_removed_member(world: &mut World, matrix: &AuthzMat
         &expected,
         &refusal_from(&actual),
     );
-    // Group messages must not arrive either: the owner's first message here must be the direct one,
-    // which is sent second.
+    // The removed member must not receive group messages either. The owner sends a group message
+    // and then a direct message, so the first one to arrive on this connection must be the direct
+    // one.
     let mut owner_chat = world.owner.open_chat().await;
     let item = owner_chat.group_message(GROUP, "not for all", "not for you");
     assert_eq!(send(&mut owner_chat, item).await, Verdict::Allowed);

@@ -20,7 +20,7 @@ mod route_rules;
 use tests::authorisation::{AuthzMatrix, World};
 use tests::{Cluster, cluster_test};
 
-/// Fewer cells than this means that rows or callers are missing.
+/// The minimum size of the matrix. If fewer cells are checked, some rows or callers are missing.
 const CELLS_MIN: usize = 5000;
 
 #[cluster_test]

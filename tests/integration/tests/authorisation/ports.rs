@@ -33,7 +33,7 @@ pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
             };
             let call = format!("{method} {path} at the client port");
             if path == "/readyz" {
-                // Load balancers have no token.
+                // Every caller may read `/readyz`, because load balancers call it without a token.
                 matrix.check_cell(
                     &call,
                     caller,
@@ -92,7 +92,8 @@ async fn check_admin_api(
     calls: &[(&'static str, &'static str)],
 ) {
     for (method, path) in calls {
-        // These two expect a secret in the body, and the empty body has none.
+        // These two routes take no token. They expect a secret in the body instead, so they refuse
+        // the empty body as an invalid request.
         let is_public = ["/v1/cluster/join", "/v1/cluster/claim"].contains(path);
         let refusal = if is_public { "invalid_request" } else { "unauthenticated" };
         for caller in CallerKind::ALL {
@@ -113,7 +114,8 @@ async fn check_admin_api(
     }
 }
 
-/// `/v1/admin` must refuse every user's token, and must not take a forged one for a user's.
+/// Checks that `/v1/admin` refuses every user's token. A forged token must be refused as
+/// `unauthenticated`, not with the `not_allowed` that a genuine token gets.
 async fn check_backend_api(world: &World, matrix: &AuthzMatrix, calls: &[(&str, &str)]) {
     for (method, path) in calls.iter().filter(|(_, path)| path.starts_with("/v1/admin/")) {
         for caller in CallerKind::ALL {

@@ -1,4 +1,4 @@
-//! Authorisation of the user routes: every route, by every caller.
+//! Tests the authorisation of the user routes by calling every route as every kind of caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,13 @@ use tests::authorisation::{
 };
 use tests::{ExternalClient, PASSWORD, holds_after};
 
-/// A group with the same members and roles as [`GROUP`], for cases that would change the fingerprint.
+/// A group with the same members and roles as [`GROUP`]. Cases use it if they would otherwise
+/// change the main group's fingerprint (its members and message texts).
 const SIDE_GROUP: &str = "az-side";
-/// A channel with the same members and roles.
+/// A channel with the same members and roles as the main group.
 const CHANNEL: &str = "az-channel";
-/// More such groups, so that each of the owner's devices can delete one.
+/// Two more groups with the same members and roles as the main group, so that each of the owner's
+/// devices can delete one.
 const DELETABLE_GROUPS: [&str; 2] = ["az-doomed-0", "az-doomed-1"];
 
 struct RestRequest {
@@ -89,7 +91,8 @@ fn all_cases() -> Vec<RestCase> {
     cases.extend(settings_cases());
     cases.extend(encryption_cases());
     cases.extend(key_backup_cases());
-    // The order matters: a removed member is missing from all later cases.
+    // The order of the cases matters: once a case has removed a member, that member is missing in
+    // all later cases.
     cases.extend(asset_cases());
     cases.extend(asset_link_cases());
     cases.extend(profile_cases());
@@ -101,7 +104,7 @@ fn all_cases() -> Vec<RestCase> {
     cases.extend(safety_cases());
     cases.extend(inbox_cases());
     cases.extend(deletion_cases());
-    // The last of these removes a member from the group.
+    // The last of the group cases removes a member from the group.
     cases.extend(group_cases());
     cases.extend(history_cases());
     cases.extend(message_cases());
@@ -109,7 +112,8 @@ fn all_cases() -> Vec<RestCase> {
     cases.push(case("GET", "/v1/conversations", "mine", AccessRule::Authenticated, |_, _| {
         without_body("/v1/conversations")
     }));
-    // The other members of the group and the other party are the owner's contacts.
+    // The owner's contacts are the other members of the group, and the other user of the direct
+    // conversation.
     cases.push(case(
         "GET",
         "/v1/presence/{user}",
@@ -417,8 +421,8 @@ fn send_cases() -> Vec<RestCase> {
     cases
 }
 
-/// A direct conversation's id can be computed from the user names, so others must get the same
-/// answer as if it did not exist.
+/// Anyone can compute a direct conversation's id from the user names. Callers who are not in the
+/// conversation must therefore get the same answer as if it did not exist.
 fn conversation_cases() -> Vec<RestCase> {
     let rules = [
         ("the group", AccessRule::GroupMembers),
@@ -448,7 +452,7 @@ fn conversation_cases() -> Vec<RestCase> {
                 match route.rsplit('/').next() {
                     Some("read") => with_body(path, json!({ "sequence": 1 })),
                     Some("notifications") => with_body(path, json!({ "level": "all" })),
-                    // Other cases need the messages.
+                    // Use `upTo=0`, which deletes nothing, because other cases need the messages.
                     Some("history") => without_body(format!("{path}?upTo=0")),
                     _ => without_body(path),
                 }
@@ -468,8 +472,8 @@ fn conversation_cases() -> Vec<RestCase> {
     cases
 }
 
-/// Every member of a channel reads and reacts. Only its owner and admins post, and see or change
-/// who the members are.
+/// Every member of a channel may read and react. Only the channel's owner and admins may post, list
+/// the members or change them.
 fn channel_cases() -> Vec<RestCase> {
     use AccessRule::{ChannelPosters, GroupAdmins, GroupMembers, GroupOwner};
     let post = json!({ "groupId": CHANNEL, "messageId": "rest", "messageText": "x" });
@@ -578,8 +582,8 @@ fn deletion_cases() -> Vec<RestCase> {
     cases
 }
 
-/// Searches for words of both secrets. Every response is checked for leaks, so callers must find
-/// only their own messages.
+/// These cases search for a word that occurs in both secret messages. Every response is checked for
+/// leaked content, so a case passes only if callers find nothing but their own messages.
 fn search_cases() -> Vec<RestCase> {
     const WITHIN: &str = "/v1/conversations/{conversation}/search";
     let within = |id: &str| {
@@ -640,7 +644,7 @@ fn encryption_cases() -> Vec<RestCase> {
     ]
 }
 
-/// Every signed-in user has a backup of their own. The first case creates it.
+/// Every signed-in user has a key backup of their own. The first case creates that backup.
 fn key_backup_cases() -> Vec<RestCase> {
     const BACKUP: &str = "/v1/users/me/key-backup";
     const ENTRIES: &str = "/v1/users/me/key-backup/entries";
@@ -741,7 +745,8 @@ fn history_cases() -> Vec<RestCase> {
         }));
         let path = format!("/messages/az-owner{query}");
         let rule = if query.contains("at_least") {
-            // A caller who never wrote to the owner has no seq to wait for.
+            // Skip this query. `at_least` waits for a seq, and a caller who never wrote to the
+            // owner has no seq to wait for.
             continue;
         } else {
             AccessRule::Authenticated
@@ -750,7 +755,8 @@ fn history_cases() -> Vec<RestCase> {
             without_body(path.clone())
         }));
     }
-    // Only the owner has written to `az-party`; for other callers the message id is beyond the end.
+    // Only the owner has written to `az-party`. For any other caller, the message id is beyond the
+    // end of their own conversation with that user.
     for (bound, rule) in [
         ("after_id", AccessRule::OwnerAccount("beyond_end")),
         ("before_id", AccessRule::Authenticated),
@@ -929,8 +935,8 @@ fn asset_cases() -> Vec<RestCase> {
         vec![case("POST", "/asset", "a file", AccessRule::Authenticated, |_, caller| {
             with_body("/asset", json!({ "by": format!("{caller:?}") }))
         })];
-    // Without the tus version header these requests do nothing, but authentication is checked
-    // first.
+    // These requests lack the tus version header, so they are refused and do nothing.
+    // Authentication is checked before the version, so they still test it.
     const VERSION: AccessRule = AccessRule::RefusedAfterAuth("unsupported_version");
     const UPLOAD: &str = "/v1/uploads/{upload}";
     let upload = || without_body("/v1/uploads/1-00000000000000000000000000000000");
@@ -1067,7 +1073,8 @@ pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
             .await;
             continue;
         }
-        // The refused callers go first and must change nothing; then the allowed ones.
+        // First make the calls that must be refused, which must change nothing. Then make the
+        // allowed calls.
         let (allowed, refused): (Vec<CallerKind>, Vec<CallerKind>) = CallerKind::ALL
             .iter()
             .partition(|caller| case.rule.expected_for(**caller) == Verdict::Allowed);
@@ -1085,7 +1092,7 @@ pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
         .await;
     }
     check_at_least_reads_leak_nothing(world, matrix, &fixtures).await;
-    // The checks of frames expect no channel.
+    // Delete the channel, because the later checks of frames do not expect one.
     world.owner.request_ok("DELETE", &format!("/v1/groups/{CHANNEL}"), None).await;
     // Add back the member that the allowed callers removed.
     let back = json!({ "members": ["az-temp"] });
@@ -1152,11 +1159,12 @@ async fn create_invitations(world: &World) -> BTreeMap<CallerKind, String> {
     join_all(invitations).await.into_iter().collect()
 }
 
-/// Creates a session for each caller that the cases may use up: of the caller's own user, or of a
-/// new user if it has none.
+/// Creates a spare session for each caller, which the cases may refresh or end. The session belongs
+/// to the caller's own user, or to a new user if the caller has none.
 async fn create_spare_sessions(world: &World) -> BTreeMap<CallerKind, ExternalClient> {
     let mut sessions = BTreeMap::new();
-    // One at a time: a node refuses sign-ins that queue for too long.
+    // Create the sessions one at a time, because a node refuses sign-ins that wait in its queue for
+    // too long.
     for caller in CallerKind::ALL {
         let node = world.cluster.plain_address(world.node_for(caller));
         let session = match caller.user() {

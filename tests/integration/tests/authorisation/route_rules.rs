@@ -1,7 +1,7 @@
 //! The credentials that each HTTP route accepts. This table is the specification: it is written by
 //! hand, and both the node and its OpenAPI document are checked against it.
 
-/// The kinds of credential that open a route.
+/// The kinds of credential that a route accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// Any credential or none.

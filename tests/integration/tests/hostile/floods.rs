@@ -16,7 +16,8 @@ use crate::resource_use::{memory_mib, metric};
 /// Time for the node to drop abandoned connections. Its idle timeout is 5 s, but the machine may be
 /// busy.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// A node that accepts no new stream for this long is taken to have cut off the connection.
+/// If the node accepts no new stream for this long, the test assumes that it has cut off the
+/// connection.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of connections that each send a 1 MiB frame without its last byte.
@@ -25,7 +26,8 @@ const PARTIAL_FRAME_CONNECTIONS: u64 = 64;
 /// allocator retains.
 const OVERHEAD_MIB: u64 = 32;
 
-/// Floods the node with pings, and with unsolicited pongs. Either closes the connection.
+/// Floods the node with pings, and then with unsolicited pongs. In both cases the node must close
+/// the connection.
 pub(crate) async fn pings(cluster: &Cluster) {
     let attacker = cluster.create_user(1, "pinger").await;
     for opcode in [0x9, 0xa] {
@@ -53,9 +55,10 @@ pub(crate) async fn fragments(cluster: &Cluster) {
     }
 }
 
-/// Sends incomplete frames of the maximum size on many connections at once. The node must buffer
-/// nothing for unauthenticated clients, and for the others one frame each, in a buffer of up to
-/// twice its size.
+/// Sends incomplete frames of the maximum size on many connections at once.
+///
+/// The node must buffer nothing for unauthenticated clients. For each authenticated client it may
+/// buffer one frame, in a buffer of up to twice the frame's size.
 pub(crate) async fn incomplete_frames(cluster: &Cluster) {
     let attacker = cluster.create_user(1, "holder").await;
     let frame = masked_frame(0x1, &vec![b'x'; 1 << 20]);
@@ -146,7 +149,7 @@ pub(crate) async fn connection_churn(cluster: &Cluster) {
         });
         join_all(all).await;
     }
-    // The node must release all of them.
+    // The node must release all the dropped connections.
     let released = async {
         while metric(cluster, "synod_connections{kind=\"websocket\"} ").await > 3.0 {
             tokio::time::sleep(POLL_INTERVAL).await;

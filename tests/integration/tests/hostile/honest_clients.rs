@@ -16,12 +16,13 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use transport::{ClientTls, FramedConnection};
 
-/// Timeout for each honest message. It can be generous, to allow for a busy machine, because a node
-/// that blocks on a hostile connection blocks forever.
+/// Timeout for the acknowledgement of each honest message. It is generous, to allow for a busy
+/// machine. That hides no bug, because a node that blocks on a hostile connection blocks forever.
 const ACK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between the messages of one connection, to model people rather than a benchmark.
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
-/// With fewer messages per user, the test would show nothing.
+/// The minimum number of messages that each honest user must send during an attack. With fewer, the
+/// test would prove nothing.
 const MESSAGES_MIN: usize = 20;
 
 /// The number of acknowledged messages and their worst latency.

@@ -7,11 +7,11 @@ use tokio::net::TcpStream;
 
 use crate::resource_use::peak_mib;
 
-/// Several times the allowed memory growth, which shows that memory use does not depend on the file
-/// size. A 1 GiB file was measured manually.
+/// The size of the file. It is several times the allowed memory growth, so passing shows that
+/// memory use does not depend on the file size. A 1 GiB file was measured manually.
 const FILE_BYTES: usize = 256 << 20;
-/// Allowed growth of peak memory for one upload and a few downloads: chunks and allocator overhead,
-/// not whole files. Measured values were 18 to 34 MiB.
+/// How much peak memory may grow during one upload and a few downloads. This allows for buffered
+/// chunks and allocator overhead, but not for whole files. Measured values were 18 to 34 MiB.
 const PEAK_GROWTH_MIB_MAX: u64 = 64;
 const STALLED_DOWNLOADS: usize = 8;
 

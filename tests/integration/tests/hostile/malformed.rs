@@ -35,7 +35,7 @@ pub(crate) async fn upgrade_websocket<S: AsyncRead + AsyncWrite + Unpin>(
     (stream, head)
 }
 
-/// Builds a final client frame with an all-zero mask.
+/// Builds a client WebSocket frame with the FIN bit set and an all-zero mask.
 pub(crate) fn masked_frame(opcode: u8, payload: &[u8]) -> Vec<u8> {
     let mut frame = vec![0x80 | opcode];
     match payload.len() {
@@ -54,8 +54,8 @@ pub(crate) fn masked_frame(opcode: u8, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Writes as much of `bytes` as the node accepts, asserts that it closes the connection, and
-/// returns everything it sent.
+/// Writes as much of `bytes` as the node accepts, asserts that the node closes the connection, and
+/// returns everything that the node sent.
 pub(crate) async fn send_until_closed(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     bytes: &[u8],

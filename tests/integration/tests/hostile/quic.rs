@@ -87,8 +87,9 @@ pub(crate) async fn initial_packet_flood(cluster: &Cluster) {
     let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
     let mut packets = Vec::new();
     for _ in 0..HANDSHAKES {
-        // Capture each on its own socket: the first packet starts a handshake, but later ones close
-        // it.
+        // Capture the first packet of a real client, which is the one that starts a handshake. The
+        // client's later packets abort the handshake, so they must not be captured. Use a new
+        // socket each time, so that it cannot receive such packets from the previous client.
         let capture = bind_socket().await;
         let address = capture.local_addr().expect("bound");
         let mut packet = vec![0; 2048];
@@ -107,8 +108,10 @@ pub(crate) async fn initial_packet_flood(cluster: &Cluster) {
             from.send_to(packet, cluster.client_address(1)).await.expect("sent");
         }
         let sent: usize = packets.iter().map(Vec::len).sum();
-        // The node retransmits an unfinished handshake for a while and then gives up. Each
-        // handshake responds only to the address that sent it first, and a busy node responds late.
+        // Keep listening until some address has had a response, because a busy node responds late.
+        // This address may get none: the node answers each handshake only at the address from which
+        // it first arrived. The node retransmits its part of an unfinished handshake for a while
+        // and then gives up.
         for round in 0..ROUNDS_MAX {
             received_total.fetch_add(count_response_bytes(&from).await, Ordering::Relaxed);
             if round >= ROUNDS_MIN && received_total.load(Ordering::Relaxed) > 0 {
@@ -117,9 +120,9 @@ pub(crate) async fn initial_packet_flood(cluster: &Cluster) {
         }
         sent
     });
-    // Compare totals over all addresses. The QUIC library credits a handshake with the bytes from
-    // any address, so one address may get more than three times what it sent, but the attacker as a
-    // whole does not.
+    // Compare the totals over all addresses. The QUIC library counts bytes from any address towards
+    // a handshake's amplification limit. One address may therefore get more than three times what
+    // it sent, but the attacker as a whole does not.
     let sent: usize = join_all(flood).await.into_iter().sum();
     let received = received_total.load(Ordering::Relaxed);
     assert!(received <= AMPLIFICATION_MAX * sent, "received {received} bytes after sending {sent}");
@@ -145,7 +148,8 @@ pub(crate) async fn frame_flood(cluster: &Cluster) {
             }
         }
     };
-    // The connection is either closed or blocked; both bound the node's memory.
+    // The node either closes the connection or stops reading from it. Both outcomes bound the
+    // node's memory, so the result is ignored.
     let _ = timeout(Duration::from_secs(2), flood).await;
     assert!(memory_mib(cluster,) <= before + 64, "unread responses do not accumulate");
 }
@@ -238,8 +242,8 @@ impl MigratingProxy {
                     client = Some(from);
                     count += 1;
                     let migrating = self.migrating.load(Ordering::Relaxed) == 1;
-                    // Change the address every few packets. Any faster, and no legitimate path
-                    // could be validated.
+                    // Change the source address every few packets. If it changed more often, the
+                    // node could never validate a legitimate path.
                     let index = if migrating { count / 8 % self.node_side.len() } else { 0 };
                     let _ = self.node_side[index].send_to(&packet[..length], self.node).await;
                     if migrating && count.is_multiple_of(3) {

@@ -12,7 +12,8 @@ use tokio::time::{sleep, timeout};
 use crate::malformed::{masked_frame, upgrade_websocket};
 
 const CONNECTIONS_PER_ATTACK: usize = 16;
-/// The node's longest timeout here is 30 s, so a connection that outlives this has none.
+/// How long to wait for the node to close a connection. The node's longest timeout in these tests
+/// is 30 s, so a connection that is still open after this time is not covered by any timeout.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Delay between two bytes.
 const DRIP_INTERVAL: Duration = Duration::from_millis(200);

@@ -16,8 +16,8 @@ use tests::{
 };
 use tokio::task::JoinHandle;
 
-/// Throttles the backup, so that many writes happen while it runs. The log is archived only when a
-/// backup begins.
+/// A config that throttles the backup, so that many writes happen while it runs. With this config,
+/// the log is archived only when a backup begins.
 const THROTTLED_BACKUP_CONFIG: &str =
     "[backup]\nlog_every_seconds = 3600\nkeep = 2\nbytes_per_second = 75000\n";
 /// The number of direct conversations; more than there are shards.
@@ -27,8 +27,10 @@ const PAIRS: usize = 6;
 const WORKLOAD_PAUSE: Duration = Duration::from_millis(50);
 /// The number of messages that each sender sends before the backup starts.
 const MESSAGES_BEFORE_BACKUP: usize = 30;
-/// Backups leave 23 MiB of a small disk free. With this much free space a file of `FILE_BYTES` fits
-/// only after the space of another one is reclaimed.
+/// The free space on the test's small disk.
+///
+/// Backups always leave 23 MiB of such a disk free. A file of `FILE_BYTES` therefore fits only
+/// after the space of another such file has been reclaimed.
 const FREE_MIB: u64 = 32;
 const FILE_BYTES: u32 = 16 << 20;
 
@@ -124,9 +126,11 @@ fn spawn_sending(mut sender: MessageSender, stop: Arc<AtomicBool>) -> JoinHandle
     })
 }
 
-/// Spawns a task that registers users and creates groups until `stop` is set, and returns the
-/// number of groups. Rows and the rows that they refer to are thus created between the steps of a
-/// backup.
+/// Spawns a task that registers users and creates groups until `stop` is set. The task returns the
+/// number of groups.
+///
+/// Its purpose is to write rows that refer to each other, such as a group and its members'
+/// accounts, in between two steps of a running backup.
 fn spawn_group_creation(cluster: &Cluster, stop: Arc<AtomicBool>) -> JoinHandle<u64> {
     let node = cluster.plain_address(2);
     tokio::spawn(async move {
@@ -210,8 +214,8 @@ async fn acknowledged_data_is_restored_into_a_cluster_of_any_size() {
     }
 }
 
-/// Makes `node` archive the logs, with which a backup begins, and stops the cluster without waiting
-/// for that backup.
+/// Starts a backup on `node` to make it archive the logs, which is a backup's first step. Then
+/// stops the cluster without waiting for the backup to finish.
 async fn archive_log_and_stop(cluster: &mut Cluster, node: u64) {
     let archive = backup_source(cluster, node).dir.join("log");
     let segments = || backup::list(&archive).expect("the log archive is readable").len();
@@ -294,7 +298,8 @@ async fn point_in_time_restore_reaches_any_time_after_a_backup() {
     let mut chat = anna.open_chat().await;
     chat.send_text_ok("ben", "m1", "before the backup").await;
     back_up(&old, 1).await;
-    // These are only in the log archive: a user, an asset, and a message that refers to both.
+    // The following are written after the backup, so only the log archive has them: a user, an
+    // asset, and a message that refers to both.
     ExternalClient::register(node, "carl").await;
     let uri = anna.upload("text/plain", b"a file").await;
     let mut item = chat.message("carl", "m2", "before the moment");
@@ -331,8 +336,10 @@ async fn point_in_time_restore_reaches_any_time_after_a_backup() {
     }
 }
 
-/// Returns a time after every acknowledged write and before every later one. A message's own
-/// timestamp is no such time: it is taken before the message is committed.
+/// Returns a time that is after every write acknowledged so far, and before every later write.
+///
+/// A message's own timestamp cannot be used for this, because it is taken before the message is
+/// committed.
 async fn moment_between_writes() -> u64 {
     // Log entries have millisecond timestamps.
     let pause = || tokio::time::sleep(Duration::from_millis(10));
@@ -415,7 +422,8 @@ async fn backup_on_a_full_disk_reclaims_log_that_only_older_backups_need() {
     let mut chat = anna.open_chat().await;
     for number in 1..=2_u32 {
         back_up(&old, 1).await;
-        // All chunks differ, because identical ones would be deduplicated.
+        // Make every chunk of the file different, because the backup would deduplicate identical
+        // chunks.
         let words = (0..FILE_BYTES / 4).map(|word| word | (number << 24));
         let file: Vec<u8> = words.flat_map(u32::to_le_bytes).collect();
         anna.upload("application/octet-stream", &file).await;
@@ -451,7 +459,8 @@ async fn invalid_restores_fail_with_a_specific_error_and_write_nothing() {
     let refused =
         |error: Result<backup::RestoreResult, Error>| error.expect_err("the restore is refused");
 
-    // Reusing the cluster name would let the old nodes join.
+    // A restore under the old cluster's name is refused, because the old nodes could then join the
+    // new cluster.
     let same = named_cluster("old", 1).prepare();
     assert!(matches!(refused(restore(&source, &same, 1).await), Error::Refused(_)));
     // A well-formed but different key does not decrypt the backup.
@@ -460,15 +469,15 @@ async fn invalid_restores_fail_with_a_specific_error_and_write_nothing() {
     let wrong_key = RestoreSource { key: other, ..source.clone() };
     assert!(matches!(verify(&wrong_key).await, Err(Error::WrongKey { .. })));
     assert!(matches!(refused(restore(&wrong_key, &new, 1).await), Error::WrongKey { .. }));
-    // A time before the first backup.
+    // A restore to a time before the first backup is refused.
     let early = RestoreSource { to_ms: Some(1), ..source.clone() };
     assert!(matches!(refused(restore(&early, &new, 1).await), Error::NotFound { .. }));
-    // A data directory that is not empty.
+    // A restore into a data directory that is not empty is refused.
     std::fs::create_dir_all(new.node_dir(1).join("data")).expect("writable");
     std::fs::write(new.node_dir(1).join("data/theirs"), "x").expect("writable");
     assert!(matches!(refused(restore(&source, &new, 1).await), Error::NotEmpty { .. }));
     std::fs::remove_file(new.node_dir(1).join("data/theirs")).expect("valid");
-    // One flipped bit in any chunk, or in the manifest.
+    // A restore is refused if one bit is flipped in any chunk, or in the manifest.
     let manifest =
         source.dir.join(entry["id"].as_str().expect("a backup id")).join("manifest.json");
     let files = chunk_files(&source);

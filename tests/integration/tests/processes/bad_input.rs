@@ -1,4 +1,4 @@
-//! Invalid input that only a real process can get: binary frames over TLS and QUIC, a foreign
+//! Tests of invalid input that need a real process: binary frames over TLS and QUIC, a foreign
 //! certificate, a locked data directory and a damaged journal.
 
 use std::fs;

@@ -1,4 +1,5 @@
-//! The Rust client with an application's tokens, ids, files and streamed answers.
+//! Tests the Rust client with what an application provides: its own tokens, ids, files and streamed
+//! answers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,7 +34,8 @@ async fn connect(
     Client::connect(config(cluster), credentials).expect("valid")
 }
 
-/// The parts share a node, and wait for their tokens at the same time.
+/// The scenarios of this test share one node and run concurrently, so their waits for tokens
+/// overlap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rust_client_works_with_an_application() {
     let cluster = Cluster::builder().nodes(1).start_with_issuers(&["app"]).await;

@@ -43,7 +43,8 @@ async fn every_endpoint_of_the_specification_is_served_over_http_2() {
     let path = format!("/asset/{}", file["assetId"].as_str().expect("an id"));
     let served = ben.request_http_2(address, &ca_pem, "GET", &path, b"").await;
     assert_eq!((served.status, served.body.as_slice()), (200, b"a file".as_slice()));
-    // HTTP/2 polls for the end of a body that HTTP/1.1 already knows to be complete.
+    // Test an empty body too, because it takes a different path. With HTTP/1.1, the server knows at
+    // once that such a body is complete. With HTTP/2, it still has to poll the stream for its end.
     let empty = anna.request_http_2(address, &ca_pem, "POST", "/asset", b"").await.json();
     let path = empty["uri"].as_str().expect("a URI");
     let served = anna.request_http_2(address, &ca_pem, "GET", path, b"").await;

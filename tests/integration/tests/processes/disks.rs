@@ -13,12 +13,13 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for a node to close its connections. It asks clients to leave over 20 s and then allows 5 s
 /// more.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
-/// The long messages total three times the capacity of the journal's preallocated segments.
+/// The size of each long message. Together, the `LONG_MESSAGES` messages are three times the
+/// capacity of the journal's preallocated segments.
 const LONG_MESSAGE_BYTES: usize = 40_000;
 const LONG_MESSAGES: usize = 300;
 
-/// Sends numbered messages until one is accepted or, if `accepted` is false, refused. Returns that
-/// response.
+/// Sends numbered messages until one is accepted, if `accepted` is true, or until one is refused,
+/// if it is false. Returns the response to that message.
 async fn wait_for(chat: &mut ChatConnection, stored_count: &mut usize, accepted: bool) -> Value {
     with_timeout(async {
         loop {
@@ -52,8 +53,8 @@ async fn full_disk_refuses_messages_serves_reads_and_recovers_by_itself() {
     let mut stored_count = 0;
     wait_for(&mut chat, &mut stored_count, true).await;
 
-    // Half of a disk this small is the reserve. Half of the reserve remains available for logins,
-    // logouts and deletions.
+    // On a disk this small, the node reserves half of the space. Half of that reserve remains
+    // available for logins, logouts and deletions.
     disk.fill_but(80);
     let refusal = wait_for(&mut chat, &mut stored_count, false).await;
     let detail = refusal["error"]["detail"].as_str().unwrap_or_default();
@@ -120,15 +121,15 @@ async fn one_full_disk_does_not_stop_the_cluster_and_its_node_catches_up() {
     };
     let others_lead = tokio::time::timeout(LEADER_TRANSFER_TIMEOUT, others_lead).await;
     others_lead.expect("the full node gives up its leaderships");
-    // Send more than the full node's journal segments can hold. It would crash if it had to write
-    // all of it.
+    // Send more data than the journal segments of the node with the full disk can hold. That node
+    // would crash if it had to write all of it.
     let long = "x".repeat(LONG_MESSAGE_BYTES);
     for number in 0..LONG_MESSAGES {
         chat.send_retrying(chat.message("ben", &format!("long{number}"), &long)).await;
     }
     assert_eq!(cluster.probe(1, "/livez").await, Some(200), "the node is still running");
-    // Its clients would receive nothing new, so the node closes their connections and they can move
-    // elsewhere.
+    // The node with the full disk cannot deliver anything new to its clients. It therefore closes
+    // their connections, so that they can move to another node.
     full_node_chat.wait_for_close(DRAIN_TIMEOUT).await;
     disk.free();
     wait_until("the node serves reads again", async || {

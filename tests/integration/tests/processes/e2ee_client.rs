@@ -190,8 +190,8 @@ async fn all_devices_of_two_users_decrypt_and_nodes_store_no_plaintext() {
     cluster.start_all().await;
     devices.insert(2, open(&cluster, 2));
     devices[2].wait_for_text("he is away").await;
-    // The last message was never confirmed, so it is delivered again. It must come from the store,
-    // because its keys have been deleted.
+    // The last message was never confirmed, so it is delivered again. Its text must come from the
+    // device's store, because the keys to decrypt it have been deleted.
     assert_eq!(devices[2].decrypted, ["bring the blue lantern", "he is away"]);
     let conversation = to_ben.conversation(&user_id("enc-anna"));
     for index in [0, 2] {
@@ -207,7 +207,8 @@ async fn all_devices_of_two_users_decrypt_and_nodes_store_no_plaintext() {
         assert_eq!(texts, expected, "device {index}");
     }
 
-    // Check what the nodes serve and store, with an unencrypted message as a control.
+    // Check that the nodes neither serve nor store the plaintext. An unencrypted message serves as
+    // a control, which shows that the check can find plaintext.
     let served = payload_items(&anna.request_ok("GET", "/messages/enc-ben", None).await);
     assert!(served.iter().all(|message| message["messageText"] == ""), "{served:?}");
     let carl = cluster.create_user(1, "enc-carl").await;
@@ -302,7 +303,7 @@ async fn invited_device_joins_the_mls_group_itself_and_reads_later_messages() {
     let invitation = anna_device.client.create_invitation(&club, None).await.expect("invited");
     let joined = cara_device.client.accept_invitation(&invitation).await.expect("accepted");
     assert_eq!(joined.group, club);
-    // No message is sent and no other device adds cara's, so it must join by itself.
+    // Cara's device must join by itself, because no message is sent and no other device adds it.
     wait_until("the device has joined", async || epoch().await != before).await;
     cara_device.send_text(to(), "here I am").await;
     anna_device.wait_for_text("here I am").await;
@@ -411,7 +412,7 @@ async fn killed_device_sends_and_receives_encrypted_messages_once_in_order() {
     for round in 0..KILL_ROUNDS {
         let name = format!("r{round:02}");
         let mut device = Process::start(&["send", file, &name]);
-        // Kill it at varying points while it encrypts, sends or receives.
+        // Kill the device's process at varying points while it encrypts, sends or receives.
         let kind =
             ["sent", "pending", "received"][if round == 0 { 0 } else { (round % 3) as usize }];
         let mut remaining = if kind == "received" { 1 } else { 1 + round * 7 % 30 };
@@ -423,7 +424,8 @@ async fn killed_device_sends_and_receives_encrypted_messages_once_in_order() {
             }
         }
         if round == 0 {
-            // Once ben has decrypted this, he has the keys too.
+            // Wait until ben has decrypted the first message. From then on he has the
+            // conversation's keys too.
             ben_device.wait_for_text("text of r00-0000").await;
         }
         let message =
@@ -505,7 +507,7 @@ async fn recovery_key_restores_edits_and_reactions_but_no_deleted_message() {
     let found = laptop.client.search_messages("HELLO", None, 10).await.expect("searched");
     assert_eq!(found.hits.iter().map(|hit| hit.id).collect::<Vec<_>>(), [kept]);
     let status = laptop.client.key_backup_status().await.expect("known");
-    // The fourth entry is the identity.
+    // The backup has four entries, because the identity is stored as an entry too.
     assert_eq!((status.state, status.entries, status.pending), (KeyBackupState::Active, 4, 0));
 
     let tablet = open(&anna.new_device("tablet").await, "tablet.db");
@@ -615,8 +617,8 @@ fn marked_texts(messages: impl IntoIterator<Item = Message>) -> Vec<String> {
     marked.map(|message| message.body.unwrap_or_default().text).collect()
 }
 
-/// Checks that every way of reading the conversation marks the texts `expected`, each of which has
-/// the word "tablet".
+/// Checks that exactly the texts in `expected` are marked as coming from an unapproved device, in
+/// every way of reading the conversation. Each of these texts contains the word "tablet".
 async fn assert_marked(client: &Client, to: &Recipient, expected: &[&str]) {
     let stored = client.stored_history(to.conversation(client.user()), None, 100).await;
     assert_eq!(marked_texts(stored.expect("stored").messages), expected);
@@ -680,7 +682,7 @@ async fn what_an_unapproved_device_writes_or_edits_is_marked_also_after_a_restor
     };
     ben_device.client.approve_device(&code).await.expect("published");
     with_timeout(tablet.client.wait_for_approval()).await.expect("approved");
-    // This reads ben's devices again.
+    // Asking for the safety number makes the client fetch Ben's devices again.
     phone.client.safety_number(ben_device.client.user()).await.expect("approved");
     assert_marked(&phone.client, &to_ben, &[]).await;
     assert_eq!(phone.timeline(&to_ben).await[1], "edited on the tablet+1");
@@ -744,7 +746,8 @@ async fn refused_or_cancelled_encryption_fails_what_waited_for_it_and_sending_go
     let to = Recipient::User(user_id("refuse-ben"));
     let submit_secret = || client.submit(OutgoingMessage::text(to.clone(), "secret"));
 
-    // Ben has no keys yet, so the request stays until anna cancels it.
+    // Ben has no keys yet, so encryption cannot start. The client still remembers the request to
+    // encrypt, until Anna cancels it.
     assert_eq!(client.encrypt(to.clone()).await, Err(EncryptError::NoRecipients));
     let waiting = submit_secret();
     client.cancel_encryption(&to).await.expect("cancelled");
@@ -756,14 +759,16 @@ async fn refused_or_cancelled_encryption_fails_what_waited_for_it_and_sending_go
     let mut encrypting = Box::pin(client.encrypt(to.clone()));
     assert_eq!((&mut encrypting).now_or_never(), None);
     assert_eq!(refusal(submit_secret()).await.code, SendError::ENCRYPTION_REFUSED);
-    // The cluster has refused, but the application does not know that yet.
+    // At this point the cluster has refused to encrypt the conversation, but the application has
+    // not yet seen the result of `encrypt`. A message submitted now must be refused too.
     let late = submit_secret();
     let Err(EncryptError::Refused(reason)) = encrypting.await else { panic!("it is refused") };
     assert_eq!(reason.code, "policy_denied");
     assert!(refusal(late).await.detail.contains(&reason.detail));
     anna_device.send_text(to.clone(), "two").await;
 
-    // Nobody waits for this attempt, so only a call of `cancel_encryption` ends it.
+    // The test drops this future without awaiting it, so the attempt ends only when
+    // `cancel_encryption` is called.
     assert_eq!(client.encrypt(to.clone()).now_or_never(), None);
     for _ in 0..2 {
         assert!(refusal(submit_secret()).await.detail.contains("cancel_encryption"));

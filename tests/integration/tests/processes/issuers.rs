@@ -1,4 +1,5 @@
-//! Tests of how a node gets an external issuer's keys: over HTTPS, and from a file that blocks.
+//! Tests of how a node gets an external issuer's keys: over HTTPS, and from a file on which reading
+//! blocks.
 
 use std::net::SocketAddr;
 use std::path::Path;

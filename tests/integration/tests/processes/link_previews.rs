@@ -1,4 +1,5 @@
-//! Link previews, made by a real node with its real HTTP client from a site on loopback.
+//! Tests of link previews. A real node uses its real HTTP client to fetch pages from a site on
+//! loopback.
 
 use serde_json::{Value, json};
 use tests::{Cluster, RestClient};
@@ -44,7 +45,7 @@ async fn serve(stream: TcpStream) -> std::io::Result<()> {
     if response.contains("image/png") {
         stream.write_all(PNG).await?;
     }
-    // It ends when the node hangs up.
+    // This response is endless. It ends only when the node closes the connection.
     if path.starts_with("/endless") {
         loop {
             stream.write_all(&[b' '; 1 << 16]).await?;

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tests::Cluster;
 
-/// More series would burden scrapes and the monitoring system.
+/// The maximum number of series that a node may export. More would burden scrapes and the
+/// monitoring system.
 const SERIES_MAX: usize = 5_000;
 /// Enough users to notice if their names end up in labels.
 const USERS: usize = 8;
@@ -103,7 +104,8 @@ async fn missing_acme_certificate_is_reported_as_expired() {
     assert!(series_value(&cluster.metrics(1).await, expiry).abs() < f64::EPSILON);
 }
 
-/// Returns the value of a series, or its sum if `text` has the pages of several nodes.
+/// Returns the value of a series. If `text` contains the metrics pages of several nodes, returns
+/// the sum of their values.
 fn series_value(text: &str, name: &str) -> f64 {
     let samples = parse_samples(text).filter(|(series, _)| *series == name);
     let values: Vec<f64> = samples.map(|(_, value)| value.parse().expect("a number")).collect();

@@ -102,7 +102,9 @@ async fn serve_connection(
             let headers =
                 head.headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();
             let path = head.uri.path().to_owned();
-            // Before the test sees this request, since it may then script the response to the next.
+            // Take the scripted response before reporting this request to the test. Once the test
+            // has seen the request, it may script the response to the next one, which must not be
+            // used here.
             let (status, reason) = script.lock().await.try_recv().unwrap_or((200, ""));
             let _ = request_tx.send(RecordedRequest { path, headers, body });
             let response = Response::builder().status(status).body(()).expect("a status");

@@ -22,7 +22,8 @@ async fn externally_renewed_certificates_are_served_without_a_restart() {
     cluster.ca().write_node_files(1, &node_dir);
     let new = std::fs::read(node_dir.join("client.pem")).expect("just written");
     let new = CertificateDer::from_pem_slice(&new).expect("PEM");
-    // A node reloads its certificate files hourly and on each cluster config change.
+    // A node reloads its certificate files hourly and on each cluster config change, so change an
+    // unrelated setting to trigger a reload.
     operator.ok("PATCH /v1/cluster/settings", json!({ "repair_after": 601 })).await;
     wait_until("the new certificate is served", async || {
         served_certificate(&cluster, 1).await == new
@@ -36,8 +37,8 @@ async fn bootstrap_node_with_a_wiped_disk_cannot_rejoin_under_its_id() {
     cluster.stop_node(3).await;
     std::fs::remove_dir_all(cluster.node_dir(3).join("data")).expect("the data directory exists");
     let error = cluster.refused_start(3).await;
-    // Either may reject the node first: the metadata group, or a peer that has seen a later state
-    // of it.
+    // Accept either reason. The node may be rejected first by the metadata group, or by a peer that
+    // has seen a later state of this node.
     let reasons =
         ["registered with a different identity key", "behind the position it reported earlier"];
     assert!(reasons.iter().any(|reason| error.contains(reason)), "{error}");

@@ -13,21 +13,23 @@ use tests::{Cluster, ExternalClient, with_timeout};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-/// When a run of the device is killed. It queues and sends messages without a pause, and three
-/// messages wait for it at each start.
+/// The moment at which the test kills one run of the device. The device queues and sends messages
+/// without a pause, and three incoming messages wait for it at each start.
 #[derive(Clone, Copy)]
 enum Kill {
-    /// It has put this many messages into its outbox.
+    /// The device has put this many messages into its outbox.
     Queued(u64),
-    /// The same, in a run in which no node is reachable.
+    /// The device has put this many messages into its outbox, in a run in which no node is
+    /// reachable.
     QueuedOffline(u64),
-    /// This many of its messages have been acknowledged.
+    /// This many of the device's messages have been acknowledged.
     Sent(u64),
-    /// It has received this many messages.
+    /// The device has received this many messages.
     Received(u64),
 }
 
-/// The runs, in order. Each continues with the store that the last one has left.
+/// When each run of the device is killed, in order. Each run continues with the store that the
+/// previous run left behind.
 const KILLS: [Kill; 24] = [
     Kill::Queued(1),
     Kill::Sent(2),
@@ -126,7 +128,8 @@ impl CrashScenario {
         path
     }
 
-    /// Runs the process, and kills it when its output shows that the moment has come.
+    /// Runs the process, and kills it as soon as its output shows that it has reached the point
+    /// that `kill` describes.
     async fn run_until_killed(&mut self, round: usize, kill: Kill) {
         let (kind, count) = match kill {
             Kill::Queued(count) | Kill::QueuedOffline(count) => ("pending", count),

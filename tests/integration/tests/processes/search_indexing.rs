@@ -1,4 +1,5 @@
-//! A send indexes nothing, and a search indexes on one replica, as the metrics show.
+//! Uses the metrics to check that sending a message indexes nothing, and that a search indexes
+//! messages on only one replica.
 
 use futures::future::join_all;
 use serde_json::json;
@@ -36,7 +37,8 @@ async fn a_conversation_is_indexed_once_by_its_first_search_through_any_node() {
     }
     assert_eq!(metric("synod_search_messages_indexed_total").await, [MESSAGES]);
 
-    // The log archive is the other work that follows a send.
+    // Besides indexing, the other deferred work that a send causes is archiving the log. Check that
+    // the metrics report that work too.
     let mut last = MESSAGES;
     wait_until("entries wait for the next archive segment", async || {
         last += 1;

@@ -18,9 +18,11 @@ use tokio::runtime::Builder;
 use transport::ClientTls;
 use transport::http::Method;
 
-/// Half of them are sent before a node is killed, and half after.
+/// The number of messages that each user sends: half of them before a node is killed, and half
+/// after.
 const MESSAGES_PER_USER: usize = 30;
-/// The specified limit of just over 5 s, plus a margin for other tests on this machine.
+/// The time within which a silent user must be reported offline. It is the specified limit of just
+/// over 5 s, plus a margin for the load of other tests on the same machine.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -105,7 +107,7 @@ async fn webtransport_and_websocket_clients_see_one_order_across_a_node_kill() {
 }
 
 /// Authenticates over WebTransport and then blocks the connection's runtime, as if the machine had
-/// lost power. Dropping the returned sender releases it.
+/// lost power. Dropping the returned sender unblocks the runtime.
 async fn connect_and_freeze(
     cluster: &Cluster,
     node: u64,
@@ -171,7 +173,8 @@ async fn every_node_serves_the_page_on_both_ports() {
         assert_eq!(plain.header("x-content-type-options"), Some("nosniff"));
         let policy = plain.header("content-security-policy").expect("a policy");
         assert!(policy.contains("default-src 'none'"), "{policy}");
-        // The encryption module must be compiled. Scripts must still not be evaluated or inline.
+        // The policy must allow `'wasm-unsafe-eval'`, so that the browser can compile the
+        // encryption module. It must still forbid `eval` and inline scripts.
         assert!(!policy.replace("'wasm-unsafe-eval'", "").contains("unsafe"), "{policy}");
         for (name, scheme) in
             [("connect-src", "https"), ("connect-src", "wss"), ("media-src", "https")]

@@ -8,8 +8,10 @@ use tests::{BinaryClient, Cluster, MockServer, advance, cluster_test};
 
 use super::webhooks::register_webhook;
 
-/// Time for a confirmation to reach every replica, and for push jobs that read the state before it
-/// to end. A user who leaves the foreground sooner may still be notified
+/// How long to wait until a confirmation has reached every replica, and the push jobs that read the
+/// earlier state have ended.
+///
+/// A user who leaves the foreground sooner than this may still be notified
 /// (`docs/reference/push-notifications.md`).
 const CONFIRMATION_SETTLE_TIME: Duration = Duration::from_secs(2);
 
@@ -32,7 +34,8 @@ impl Tab {
         }
     }
 
-    /// Returns once the node has handled the frame.
+    /// Switches the connection to the background or the foreground. Returns once the node has
+    /// handled the frame.
     async fn set_background(&mut self, background: bool) {
         self.0.write(ClientFrame::SetBackground(frames::SetBackground { background })).await;
         self.0.write(ClientFrame::Ping(frames::Ping { tag: 2 })).await;
@@ -53,7 +56,8 @@ async fn only_messages_received_in_the_background_are_pushed() {
     let hello = frames::Hello { token, version: VERSION, background: true, ..Default::default() };
     tab.0.write(ClientFrame::Hello(hello)).await;
 
-    // A connection in the foreground holds the notification back until the tab has confirmed.
+    // Keep a foreground connection open until the tab has confirmed the message, so that no
+    // notification is sent before that confirmation.
     let foreground = ben.open_chat().await;
     let mut chat = anna.open_chat().await;
     chat.send_text_ok("hidden-ben", "m1", "hello").await;
@@ -67,7 +71,8 @@ async fn only_messages_received_in_the_background_are_pushed() {
     tab.receive_and_confirm().await;
     advance(CONFIRMATION_SETTLE_TIME).await;
     tab.set_background(true).await;
-    // Cara's message, whose seq is 1, is unread and yet comes neither before nor between these.
+    // Cara's message (seq 1) is still unread, but no notification for it arrives before or between
+    // the notifications for these two messages.
     for seq in [2, 3] {
         chat.send_text_ok("hidden-ben", &format!("m{seq}"), "hello").await;
         assert_eq!(server.next_request().await.number_and_seq(), (seq, seq));

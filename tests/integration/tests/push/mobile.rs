@@ -96,7 +96,8 @@ impl Phone {
         self.ann.ok("POST /v1/groups", body).await;
     }
 
-    /// Sends a message as Ann, waits until the phone rings, and returns the message's path.
+    /// Sends a message as Ann, waits until Bob's phone gets a notification, and returns the
+    /// message's path.
     async fn ring(&mut self, group: &str, text: &str) -> String {
         let id = self.ann.send_to_group(group, text, json!({})).await;
         let message = self.google.next_request().await.json()["message"].take();
@@ -111,7 +112,8 @@ impl Phone {
         self.bob.ok(&request, json!({ "sequence": sequence })).await;
     }
 
-    /// Waits for one silent correction, and returns the text that an iPhone shows for it.
+    /// Waits for one silent push that corrects an earlier notification, and returns the text that
+    /// an iPhone shows for it.
     async fn expect(&mut self, correction: &str, badge: u64) -> Value {
         let message = self.google.next_request().await.json()["message"].take();
         let aps = &message["apns"]["payload"]["aps"];
@@ -122,7 +124,8 @@ impl Phone {
         aps["alert"]["body"].clone()
     }
 
-    /// Also outlasts the follow-up jobs, so that only an event can cause the next push.
+    /// Asserts that no push arrives. The wait is long enough for all follow-up jobs to end, so that
+    /// only a new event can cause the next push.
     async fn expect_nothing(&mut self) {
         advance(Duration::from_secs(6)).await;
         assert_eq!(self.google.try_next_request().map(|request| request.json()), None);
@@ -159,7 +162,8 @@ async fn level_mentions_notifies_and_counts_only_mentions() {
         assert_eq!(phone.expect("replace", 1).await, "by name");
         phone.bob.ok(&format!("DELETE {path}/history"), json!({})).await;
         phone.expect("withdraw", 0).await;
-        // What was not notified at the lower level stays so.
+        // A message that caused no notification at the lower notification level must not cause one
+        // when the level is raised.
         phone.ann.send_to_group(group, "missed", json!({})).await;
         phone.bob.ok(&format!("PUT {path}/notifications"), json!({ "level": "all" })).await;
         phone.bob.ok(&format!("PUT {path}/notifications"), json!({ "level": "none" })).await;
@@ -228,7 +232,8 @@ async fn blocked_sender_neither_rings_nor_hides_the_message_of_another() {
         phone.expect_nothing().await;
 
         phone.bob.ok("PUT /v1/blocks/ann", json!({})).await;
-        // The chat still shows their messages as unread.
+        // Blocking Ann withdraws the notification. The badge stays at 34, because the chat still
+        // shows the blocked user's messages as unread.
         phone.expect("withdraw", 34).await;
         phone.read(group, 34).await;
         phone.expect("badge", 0).await;

@@ -15,9 +15,11 @@ use tests::{
 const PRIVATE_TEXT: &str = "meet me at the old mill";
 /// Time for a node to commit the result of an attempt.
 pub(super) const RESULT_DELAY: Duration = Duration::from_secs(1);
-/// With the shipped number of attempts, a notification is given up only after half a day.
+/// Limits a notification to four attempts. With the default number of attempts, the node would give
+/// up only after half a day.
 const FOUR_ATTEMPTS: &str = "push.attempts_max = 4";
-/// Time for the grace period of 2 s, and for retries after about 1, 2 and 4 s.
+/// Time for all four attempts: the grace period of 2 s before the first, and retries after about 1,
+/// 2 and 4 s.
 const FOUR_ATTEMPTS_DELAY: Duration = Duration::from_secs(15);
 
 /// Registers a webhook and returns the response body.
@@ -119,8 +121,8 @@ async fn online_user_is_not_notified_until_they_disconnect() {
     register_webhook(&cara, &server, "/cara").await;
     let mut ben_chat = ben.open_chat().await;
     let mut chat = anna.open_chat().await;
-    // Ben receives the message but does not confirm it. Cara, who is offline, is notified of three
-    // later messages first.
+    // Ben receives the message but does not confirm it. He is not notified while he is connected:
+    // the notifications for three later messages to Cara, who is offline, all arrive before his.
     chat.send_text_ok("there-ben", "m1", "hello").await;
     ben_chat.next_messages(1).await;
     for n in 1..=3 {
@@ -180,7 +182,8 @@ async fn notifications_for_a_burst_of_messages_are_coalesced() {
 #[cluster_test]
 async fn failed_notification_becomes_a_dead_letter_that_can_be_retried() {
     let cluster = Cluster::builder().config(FOUR_ATTEMPTS).start().await;
-    // Created first, because other nodes learn of a new operator slightly later.
+    // Create the operator at the start of the test, because the other nodes learn of a new operator
+    // with a short delay.
     let ada = cluster.operator().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "dead-anna").await;
@@ -230,7 +233,8 @@ async fn failed_notification_becomes_a_dead_letter_that_can_be_retried() {
 #[cluster_test]
 async fn operator_can_discard_a_dead_letter_through_another_node() {
     let cluster = Cluster::builder().config(FOUR_ATTEMPTS).start().await;
-    // Created first, because other nodes learn of a new operator slightly later.
+    // Create the operator at the start of the test, because the other nodes learn of a new operator
+    // with a short delay.
     let ada = cluster.operator().await.via(cluster.plain_address(3));
     let server = MockServer::start().await;
     let anna = cluster.create_user(1, "fgt-anna").await;
@@ -388,7 +392,8 @@ async fn new_leader_resends_an_unacknowledged_notification_unchanged() {
     chat.send_text_ok("kill-ben", "m1", "text").await;
     let first = server.next_request().await;
     assert_eq!(first.number_and_seq(), (1, 1));
-    // Another message must not change the content of notification 1.
+    // Notification 1 is unanswered and will be retried. A second message must not change the
+    // content of that retry.
     chat.send_text_ok("kill-ben", "m2", "text").await;
     cluster.kill(leader);
     let second = server.next_request().await;

@@ -1,4 +1,4 @@
-//! Samples what the nodes use, decides whether it levels off, and plots it.
+//! Samples the nodes' resource use, decides whether it levels off, and plots it.
 
 use std::fmt::{self, Write as _};
 use std::fs;
@@ -12,14 +12,22 @@ use crate::plot::{GREY, label};
 use crate::{Result, counters};
 
 const MIB: f64 = 1024.0 * 1024.0;
-/// How much a mean may grow from the second third of the run to the last.
+/// The factor by which the mean use of a resource may grow from the second third of the run to the
+/// last third.
 const GROWTH_MAX: f64 = 1.1;
-/// An expired message leaves its deduplication row, so that a retry is still a duplicate: about 40
-/// bytes on disk, or 50 uncompressed with its key. This is the limit for one copy of it.
+/// The most bytes that one copy of an expired message may leave behind.
+///
+/// An expired message leaves its deduplication row, so that a retry is still recognised as a
+/// duplicate. The row takes about 40 bytes on disk, or 50 uncompressed with its key.
 const REMAINDER_BYTES_MAX: f64 = 64.0;
-/// The title of each resource, and how many copies of those remainders it holds. Those without any
-/// belong to the process, and so are judged on the node that is never restarted. The leader keeps
-/// two backups, and the node that led during its pause has a third until two later ones exist.
+/// The title of each resource, and how many copies it holds of the rows that expired messages leave
+/// behind.
+///
+/// The resources with 0 copies belong to the process, so a restart would reset them. They are
+/// therefore judged on the node that is never restarted.
+///
+/// Backups hold three copies. The leader keeps two backups. The node that led while the leader was
+/// paused keeps a third, until two later backups exist.
 const RESOURCES: [(&str, f64); 4] =
     [("Memory, MiB", 0.0), ("Descriptors", 0.0), ("Data, MiB", 1.0), ("Backups, MiB", 3.0)];
 const BACKUPS: usize = 3;
@@ -79,9 +87,11 @@ fn mean(values: impl Iterator<Item = f64>) -> f64 {
     sum / count
 }
 
-/// Compares the last third of the run with the second. Data is that of the fullest node. Backups are
-/// summed, because they move with the leader of the metadata group.
-/// Returns a Markdown table, and whether every resource levels off.
+/// Compares the resource use in the last third of the run with that in the second third. Returns a
+/// Markdown table, and whether every resource levels off.
+///
+/// The data size is taken from the fullest node. Backup sizes are summed over all nodes, because
+/// backups move with the leader of the metadata group.
 pub(super) fn compare_thirds(samples: &[Sample]) -> (String, bool) {
     let third = samples.len() / 3;
     let thirds = [&samples[third..2 * third], &samples[2 * third..]];
@@ -152,7 +162,8 @@ pub(super) fn to_svg(samples: &[Sample]) -> String {
 mod tests {
     use super::*;
 
-    /// Judges an hour of 6,000 messages a minute, in which one node uses `usage(minute)`.
+    /// Simulates an hour with 6,000 messages a minute, in which one node uses `usage(minute)`.
+    /// Returns whether `compare_thirds` finds that the use levels off.
     fn levels_off(usage: impl Fn(f64) -> [f64; 4]) -> bool {
         let sample = |minute: u32| Sample {
             minute: minute.into(),

@@ -25,7 +25,8 @@ const USERS: usize = 150;
 const GROUP_SIZE: usize = 10;
 const FILE_BYTES: usize = 64 * 1024;
 const TRANSPORTS: [Transport; 3] = [Transport::Quic, Transport::WebSocket, Transport::WebTransport];
-/// The activities, each of which must succeed in 99 of 100 attempts. Sends must always succeed.
+/// The names of the users' activities. Each activity must succeed in 99 of 100 attempts, except for
+/// sends, which must always succeed.
 const SENDS: &str = "messages";
 const RECEIPTS: &str = "read receipts";
 const CONNECTIONS: &str = "connections";
@@ -95,7 +96,8 @@ impl Users {
         ACTIVITIES.into_iter().all(|activity| self.shared.counts(activity)[0] > 0)
     }
 
-    /// Returns a sentence on what the users did, and whether enough of it succeeded.
+    /// Stops the users. Returns a sentence that describes what they did, and whether enough of
+    /// their attempts succeeded.
     pub(crate) fn stop(self) -> (String, bool) {
         let counts = ACTIVITIES.map(|it| (it, self.shared.counts(it)));
         let has_panicked = self.tasks.iter().any(JoinHandle::is_finished);
@@ -235,7 +237,7 @@ impl User {
     }
 }
 
-/// Takes the client's events, which confirms their delivery, until it stops.
+/// Consumes the client's events until the client stops. Consuming a message confirms its delivery.
 async fn receive(mut inbox: Inbox, unread: Unread, shared: Arc<Shared>) {
     while let Some(event) = inbox.next().await {
         match event {

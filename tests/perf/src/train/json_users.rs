@@ -16,7 +16,7 @@ use crate::Result;
 
 const TEXT: &str = "Could you look at the draft before tomorrow's meeting? The figures on page \
                     three have changed, and I'd like a second opinion on the summary.";
-/// Of this many messages, one goes to the group.
+/// One in this many messages is sent to the group.
 const GROUP_MESSAGE_EVERY: usize = 40;
 /// A client reads by REST once in this many messages.
 const READ_EVERY: usize = 100;
@@ -25,7 +25,7 @@ const ROUND_GRACE: Duration = Duration::from_secs(60);
 struct JsonUser {
     node: SocketAddr,
     authorization: String,
-    /// The user to whom it writes.
+    /// The user to whom this client writes.
     peer: String,
     group: String,
 }
@@ -68,8 +68,8 @@ fn call(node: SocketAddr, request: &str, headers: &[(&str, &str)], body: &[u8]) 
 }
 
 impl JsonUser {
-    /// Sends each message once the last is answered. Fails if the first is refused; later ones may
-    /// exceed a rate limit.
+    /// Sends messages, each after the response to the previous one. Fails if the first message is
+    /// refused. Later refusals are tolerated, because they may be due to a rate limit.
     async fn chat(&self, until: Instant) -> Result<()> {
         let mut request = format!("ws://{}/chat", self.node).into_client_request()?;
         request.headers_mut().insert("authorization", self.authorization.parse()?);
@@ -100,7 +100,7 @@ impl JsonUser {
         Ok(())
     }
 
-    /// Reads what an application shows first. A node may refuse that under load.
+    /// Reads the data that an application shows first. A node under load may refuse these requests.
     async fn read(&self) -> Result<()> {
         let history = format!("GET /messages/{}?limit=50", self.peer);
         let (node, authorization) = (self.node, self.authorization.clone());

@@ -121,7 +121,7 @@ impl Device {
         let conv = lane.conv;
         let own_seq = lane.last_seq;
         self.message_ops.created += 1;
-        // Makes the content of every edit and of every non-empty reaction unique.
+        // This name makes the content of every edit and of every non-empty reaction unique.
         let name = format!("{}-{}", self.index, self.message_ops.created);
         let (seq, request) = match self.rng.below(5) {
             0 => (own_seq, change_message::Op::Delete(frames::Empty {})),
@@ -172,7 +172,8 @@ impl Device {
         }
         let kind = match changed.problem {
             None => OpKind::Ok,
-            // An earlier attempt without a response may still arrive and be accepted.
+            // This attempt was refused, but an earlier attempt that got no response may still reach
+            // the cluster and be accepted. The outcome therefore stays unknown.
             Some(_) if op.outcome_unknown => OpKind::Info,
             // A permanent refusal: the user was removed, or the message was deleted.
             Some(_) => OpKind::Fail,

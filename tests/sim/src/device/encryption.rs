@@ -69,26 +69,29 @@ impl KeyState {
         encrypted_body(self.epoch, MlsContent::Handshake(handshake))
     }
 
-    /// Builds a message that is to follow a key commit which is not acknowledged yet.
+    /// Builds a message encrypted under the next epoch. It is meant to follow a key commit that has
+    /// not been acknowledged yet.
     pub(super) fn encrypt_for_next_epoch(&self, text: &str) -> Body {
         self.encrypt(text, self.epoch + 1)
     }
 
-    /// Catches up after a refusal. A real client would fetch the current keys and members; here the
-    /// expected numbers are all that matters.
+    /// Updates the epoch and the change number from a refusal. A real client would fetch the
+    /// current keys and members, but the simulation needs only the numbers that the cluster
+    /// expects.
     pub(super) fn update_from_refusal(&mut self, problem: &Problem) {
         match problem.code.as_str() {
             "stale_epoch" => self.observe_epoch(problem.expected),
             "stale_members" => self.known_change = self.known_change.max(problem.expected),
-            // Encryption is on. If the epoch is beyond 1, the next refusal will say so.
+            // The conversation is encrypted, so the epoch is at least 1. If it is higher, the next
+            // refusal will report it.
             "encrypted_only" => self.observe_epoch(1),
             _ => {}
         }
     }
 }
 
-/// Returns whether the code refuses a message permanently, but only because of its keys, so that it
-/// can be sent again under other keys.
+/// Returns whether `code` is a permanent refusal that is due only to the message's keys. Such a
+/// message can be sent again under other keys.
 pub(super) fn is_key_refusal(code: &str) -> bool {
     matches!(code, "stale_epoch" | "stale_members" | "rekey_due" | "encrypted_only")
 }

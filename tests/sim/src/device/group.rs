@@ -80,7 +80,8 @@ impl Device {
         let group = self.rng.pick(&groups).clone();
         let member = 1 + self.rng.index(ctx.settings.users - 1);
         let known = self.group_admin.groups[&group].get(&member).copied().flatten();
-        // A member who is added again may see the messages sent meanwhile. So one user is removed
+        // A removed member who is added again may see the messages that were sent in between, so
+        // the checkers cannot detect a leak to such a member. One user is therefore removed
         // permanently, and must then receive nothing.
         let stays_removed = ctx.settings.users > 2 && member == ctx.settings.users - 1;
         let add = match known {
@@ -246,9 +247,10 @@ impl Device {
     }
 }
 
-/// Returns whether members can read messages from before they joined. This is always so in runs
-/// with membership changes: otherwise a returning member's short read would look like a stale read
-/// to the checkers.
+/// Returns whether members can read messages from before they joined.
+///
+/// This is always true in runs with membership changes. Otherwise a member who left and returned
+/// would read only part of the history, which the checkers would mistake for a stale read.
 fn shows_full_history(group: &str, ctx: &DeviceContext<'_>) -> bool {
     group.ends_with('0') || ctx.settings.changes_members
 }

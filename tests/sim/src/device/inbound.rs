@@ -47,12 +47,14 @@ impl Device {
                     },
                 );
             }
-            // The connection is about to close, and the next node is chosen at random anyway.
+            // These frames need no handling. After a `Problem` or a `GoAway`, the connection is
+            // about to close, and the device chooses its next node at random anyway.
             ServerFrame::Problem(_) | ServerFrame::Pong(_) | ServerFrame::GoAway(_) => {}
             ServerFrame::Changed(changed) => self.on_changed(changed, ctx),
             ServerFrame::Changes(changes) => self.on_changes(&changes, ctx),
             // Simulated devices do not use change confirmation responses, conversation lists,
-            // presence, node lists or typing indicators. The caller keeps resume tokens.
+            // presence, node lists or typing indicators. Resume tokens are handled by the caller of
+            // this function.
             ServerFrame::ChangesConfirmed(_)
             | ServerFrame::ChannelHeads(_)
             | ServerFrame::Heads(_)
@@ -118,21 +120,22 @@ impl Device {
     fn on_status(&mut self, status: &frames::Status, ctx: &mut DeviceContext<'_>) {
         let Some(id) = parse_conversation_id(&status.conversation) else { return };
         if self.is_second_connection() {
-            // Statuses from two nodes may overtake each other, so only the first connection's
-            // count.
+            // Statuses from two nodes may arrive out of order, so only the statuses on the first
+            // connection are recorded.
             return;
         }
         let conv = ctx.run_log.conversation_ref(id);
         let device_ref = self.device_ref;
         let node = self.node();
-        // A lagging node may report a lower status than another node did before. It is stale but
-        // not false, so the device keeps the higher one and counts the regression.
+        // A lagging node may report a lower status than another node did before. That status is
+        // stale but not false, so the device keeps the higher one and only counts the regression.
         let highest = self.highest_status.entry(id).or_default();
         ctx.run_log.status_regressions +=
             u64::from(status.delivered < highest.0 || status.read < highest.1);
         *highest = (highest.0.max(status.delivered), highest.1.max(status.read));
         for (seq, read) in [(highest.1, true), (highest.0, false)] {
-            // Read implies delivered, so such a seq is recorded only once.
+            // Read implies delivered. If both statuses are at the same seq, record it only once, as
+            // read.
             if seq > 0 && (read || seq > highest.1) {
                 ctx.run_log.observe(
                     ctx.now,
@@ -189,21 +192,25 @@ impl Device {
         }
         let Some(pending) = self.pending_read.take() else { return };
         if let Some(problem) = page.problem {
-            // Even if its own rows are damaged, a node must ask another replica or say to retry.
+            // An `internal` error is always a violation. Even a node whose own rows are damaged
+            // must either ask another replica or tell the client to retry.
             if problem.code == "internal" {
                 let violation = format!("reads: internal: node {} failed a read", self.node() + 1);
                 ctx.run_log.record_violation(ctx.now, violation);
             }
             let error = Some(ctx.run_log.recorder().code(&problem.code));
             let op = self.read_op(&pending.request, Vec::new(), None, error);
-            // A local read may be refused based on stale state, so the refusal proves nothing.
+            // A node may refuse a local read based on stale state. Such a refusal proves nothing,
+            // so it is recorded as an unknown outcome instead of a failure.
             let local = pending.request.level == checkers::ReadLevel::Local;
             let kind = if local { OpKind::Info } else { OpKind::Fail };
             ctx.run_log.complete(ctx.now, pending.handle, kind, op);
             return;
         }
         let ReadRequest { conv, level, requested_at, shown_before, .. } = pending.request;
-        // This holds at every consistency level, also when the node changes the replica it reads.
+        // The conversation's last seq in the response must not be lower than a seq that the device
+        // has already seen on this connection. This holds at every consistency level, even when the
+        // node switches to another replica.
         if page.last_seq < shown_before {
             let violation = format!(
                 "reads: went-back: node {} read up to seq {} after it had shown {shown_before}",

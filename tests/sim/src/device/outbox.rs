@@ -1,14 +1,16 @@
 //! How a simulated device sends messages. It numbers them, and retries each one unchanged until the
 //! response is definite.
 //!
-//! In some conversations the device uses no order numbers. The message id alone then deduplicates,
-//! and pipelined messages keep their order only as long as none is retried. Each attempt is a
-//! separate operation in the history there.
+//! In some conversations the device uses no order numbers. Only the message id then deduplicates
+//! retries, and pipelined messages keep their order only as long as none is retried. In these
+//! conversations, the history records each attempt as a separate operation.
 //!
-//! The device abandons a message only if it was refused and no attempt has an unknown outcome; the
-//! next message then reuses its order number. A refusal because of keys is different: epochs only
-//! increase, so no attempt can be accepted any more. The message counts as definitely failed, and
-//! is sent again with other keys under the same order number.
+//! The device abandons a message only if it was refused and no attempt has an unknown outcome. The
+//! next message then reuses its order number.
+//!
+//! A message that is refused because of its keys is different. Epochs only increase, so none of its
+//! attempts can be accepted any more. The message therefore counts as definitely failed, and is
+//! sent again with other keys under the same order number.
 
 use std::collections::VecDeque;
 
@@ -40,8 +42,9 @@ pub(crate) struct SendLane {
     /// The maximum number of messages in flight.
     pub(super) window: usize,
     pub(super) numbered: bool,
-    /// Set if a restart loses the order numbers. The numbers on the wire then differ from the
-    /// device's own count, which `next_order` continues.
+    /// Set if this device forgets its order numbers when it restarts. The order numbers that it
+    /// sends then differ from its own count of messages, which `next_order` continues across
+    /// restarts.
     pub(super) numbering: Option<Numbering>,
     pub(super) last_seq: u64,
     /// False for a group that does not exist yet.
@@ -67,14 +70,16 @@ struct SendPosition {
 /// A message that is not acknowledged yet.
 #[derive(Debug)]
 pub(super) struct PendingSend {
-    /// The device's own count of the message; 0 if the lane is not numbered.
+    /// The message's position in the device's own count of its messages; 0 if the lane is not
+    /// numbered.
     pub(super) order: u64,
     id: String,
     text: String,
     /// `text` as it is sent: plaintext, encrypted, or as a key commit.
     body: Body,
     handle: OpHandle,
-    /// For a key commit, its second operation in the history.
+    /// A key commit is recorded in the history twice, as a send and as a commit. This is the handle
+    /// of the commit operation.
     commit_handle: Option<OpHandle>,
     /// The tag of the attempt that is waiting for its response.
     tag: Option<u64>,
@@ -87,7 +92,7 @@ pub(super) struct PendingSend {
 #[derive(Clone, Copy)]
 enum SendOutcome<'a> {
     Stored(&'a frames::Stored),
-    /// Definitely not stored, with the error code.
+    /// The message is definitely not stored. The value is the error code.
     Refused(&'a str),
     Unknown,
 }
@@ -202,9 +207,11 @@ fn commit_invocation(body: &Body, origin: SendOrigin, hash: u64) -> Option<OpVal
 }
 
 impl SendLane {
-    /// Returns whether this is a group lane whose messages in flight all have an attempt with an
-    /// unknown outcome. Such a message cannot be abandoned when it is refused, so draining does not
-    /// wait for it.
+    /// Returns whether this is a group lane in which every message in flight has had an attempt
+    /// with an unknown outcome.
+    ///
+    /// The device cannot abandon such a message when it is refused, because the earlier attempt may
+    /// have been stored. The drain at the end of a run therefore does not wait for the message.
     pub(super) fn is_blocked(&self) -> bool {
         let mut in_flight = self.unacked.iter().take(self.window);
         in_flight.all(|msg| msg.outcome_unknown) && matches!(self.to, Recipient::Group(_))
@@ -221,7 +228,7 @@ impl SendLane {
         }
     }
 
-    /// Completes all unacknowledged messages with an unknown outcome.
+    /// Records all unacknowledged messages in the history as having an unknown outcome.
     pub(super) fn abandon_all(&mut self, device_ref: DeviceRef, now: Time, run_log: &mut RunLog) {
         for msg in self.unacked.drain(..) {
             msg.complete(
@@ -273,7 +280,8 @@ impl Device {
         ));
     }
 
-    /// Sends, in order, the queued messages within each window that have no attempt in flight.
+    /// Sends, in order, the queued messages that are within their lane's window and have no attempt
+    /// in flight.
     pub(super) fn flush_sends(&mut self, ctx: &mut DeviceContext<'_>) {
         let now = ctx.now;
         let node = self.node();
@@ -410,7 +418,8 @@ impl Device {
             return;
         }
         lane.next_order = msg.order;
-        // Group lanes have a window of 1, so the messages behind this one were never sent.
+        // Also record the messages queued behind this one as refused. They were never sent, because
+        // group lanes have a window of 1.
         for msg in lane.unacked.drain(index..) {
             msg.complete(
                 SendOrigin { conv: lane.conv, device_ref },
@@ -441,7 +450,8 @@ impl Device {
         if commit.is_some() {
             let is_last = index == lane.unacked.len();
             if problem.code == "stale_epoch" && is_last && !self.rng.chance(RECOMMIT_PER_MILLE) {
-                // Another device's commit has changed the keys, which is just as good.
+                // Another device's commit has already changed the keys, so this commit can be
+                // dropped.
                 lane.next_order = order;
                 return;
             }
@@ -449,8 +459,8 @@ impl Device {
             let body = keys.key_commit(&text);
             lane.unacked.insert(index, PendingSend::new(origin, order, id, text, body, node, ctx));
         } else if problem.code == "rekey_due" {
-            // Commit new keys first. This happens only in groups, where no later message is in
-            // flight.
+            // The cluster requires new keys, so queue a key commit before the message. This happens
+            // only in groups, where no later message is in flight.
             let commit = keys.key_commit(&text);
             let message = keys.encrypt_for_next_epoch(&text);
             let commit_id = next_message_id(self.index, &mut self.message_counter);

@@ -1,8 +1,11 @@
-//! Restarts of a client without a store: it abandons its unanswered sends and forgets its order
-//! numbers, while the network still holds some of those sends and delivers them later.
+//! Simulates restarts of a client that has no persistent store.
 //!
-//! The history records each message under the device's own count, which survives a restart, so the
-//! `session` check sees an abandoned send that is stored after a later one.
+//! On a restart, the client abandons its unanswered sends and forgets its order numbers. The
+//! network still holds some of those sends, and delivers them later.
+//!
+//! The history records each message under the device's own count of messages, which survives a
+//! restart. The `session` check can therefore detect an abandoned send that is stored after a later
+//! one.
 
 use chat::{Fingerprint, MessageId};
 use proto::frames;
@@ -13,17 +16,19 @@ use crate::network::{MS, Time};
 /// The node sees the old connection close this long after its last frame.
 const CLOSE_DELAY: Time = 200 * MS;
 
-/// What a restart makes a device forget about a conversation.
+/// A device's numbering state for one conversation, which it loses when it restarts.
 #[derive(Debug, Default)]
 pub(super) struct Numbering {
-    /// The device's own count minus the order number; `None` until a send is acknowledged.
+    /// The difference between the device's own count of its messages and the order numbers that the
+    /// cluster uses for them. `None` until a send is acknowledged.
     skipped: Option<u64>,
-    /// The fingerprint of its last stored message, as far as it knows.
+    /// The fingerprint of the device's last stored message, as far as the device knows.
     pub(super) last: u64,
 }
 
 impl Numbering {
-    /// The order number of the message with count `count`; 0 lets the cluster assign it.
+    /// Returns the order number to send for the device's `count`th message. Returns 0 while the
+    /// numbering is unknown, which lets the cluster assign the number.
     pub(super) fn order(&self, count: u64) -> u64 {
         self.skipped.map_or(0, |skipped| count.saturating_sub(skipped))
     }
@@ -38,7 +43,8 @@ impl Numbering {
         self.last = fingerprint(id);
     }
 
-    /// Learns from a refusal; returns whether the send is to be repeated.
+    /// Updates the numbering state from a refusal. Returns whether the device should repeat the
+    /// send.
     pub(super) fn on_refused(&mut self, problem: &frames::Problem, is_oldest: bool) -> bool {
         match problem.code.as_str() {
             "wrong_predecessor" => self.last = problem.expected,
@@ -60,12 +66,12 @@ pub(super) enum Restart {
     Unscheduled,
     /// The network starts to hold back the device's frames at this time.
     StallAt(Time),
-    /// The device restarts at `at`; its frames arrive at `released`.
+    /// The device restarts at `at`. The frames that the network has held back arrive at `released`.
     Due { at: Time, released: Time },
 }
 
 impl Device {
-    /// Restarts every few seconds, in runs that draw it.
+    /// Restarts the device every few seconds, if the run's random settings enable restarts.
     pub(super) fn restart_when_due(&mut self, ctx: &mut DeviceContext<'_>) {
         let is_drawn = ctx.settings.restarts && !self.overrides.scripted_restarts;
         if !is_drawn || !ctx.workload_active || self.is_second_connection() {
@@ -88,7 +94,7 @@ impl Device {
         };
     }
 
-    /// Restarts now. The frames that it has sent arrive by `released`.
+    /// Restarts the device now. The frames that it has already sent arrive by the time `released`.
     pub(crate) fn restart(&mut self, released: Time, ctx: &mut DeviceContext<'_>) {
         ctx.network.stall(self.index, self.node(), released + CLOSE_DELAY);
         self.disconnect(ctx);

@@ -1,5 +1,8 @@
-//! Lets a script record the typed peer requests of one node, and delay those with one name. A node
-//! handles such requests concurrently, so any of them may be slower than later ones.
+//! Lets a script record the typed peer requests that one node sends, and delay those with a given
+//! name.
+//!
+//! Such a delay is realistic: a node handles typed requests concurrently, so any request may finish
+//! after later ones.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -15,7 +18,7 @@ pub(crate) struct Delay {
     pub(crate) response_until: Time,
 }
 
-/// Applies to the requests that one node sends.
+/// The state of recording and delaying the requests that one node sends.
 pub(super) struct Intercept {
     pub(super) node: usize,
     delayed: Option<(&'static str, Delay)>,
@@ -35,8 +38,8 @@ impl Intercept {
 }
 
 impl SimNetwork {
-    /// Records the requests of `node`, and delays those with the name in `delayed`, until the next
-    /// call or until the network is healed.
+    /// Starts recording the requests that `node` sends, and delaying those whose name is given in
+    /// `delayed`. This lasts until the next call of this method, or until the network is healed.
     pub(crate) fn intercept(&self, node: usize, delayed: Option<(&'static str, Delay)>) {
         self.0.lock().intercept = Some(Intercept { node, delayed, names: Vec::new() });
     }

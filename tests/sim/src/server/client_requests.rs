@@ -21,8 +21,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) enum ClientRequest {
     /// Requests a token for a user's device.
     SignIn { device: usize, user: UserId, device_id: u64 },
-    /// Opens a connection. `resume` is a resume token, or empty to ask for the first. With an
-    /// empty `token`, the client authenticates in its first frame.
+    /// Opens a connection. `resume` is a resume token, or an empty string to ask the node for a
+    /// first resume token. If the access token `token` is empty, the client authenticates in its
+    /// first frame.
     Connect { device: usize, conn: u64, token: String, resume: Option<String> },
     /// A REST request.
     Rest {

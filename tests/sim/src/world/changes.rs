@@ -8,7 +8,7 @@ use checkers::{ConversationRef, OpValue};
 
 use crate::run_log::summarize_change;
 
-/// Collects these observations for one conversation on one replica.
+/// Collects the final changes and message contents of one conversation on one replica.
 pub(super) struct FinalChanges {
     location: (ConversationRef, u8),
     /// Messages that were edited or deleted.

@@ -1,7 +1,8 @@
-//! A channel that is used beside the devices' conversations, under the same faults. Its owner and
-//! an admin post, other members try to, and members join, leave and are removed.
+//! Simulates a channel next to the devices' conversations, under the same faults. Its owner and an
+//! admin post, other members try to post, and members join, leave and are removed.
 //!
-//! A channel has no cursors, so the history's checks of delivery do not apply. These do:
+//! A channel has no cursors, so the delivery checks of the history do not apply to it. This module
+//! checks the following instead:
 //! * A connection receives the posts after the latest head, without gaps, until it is sent `Left`.
 //! * A member receives no post that was first sent after their removal was acknowledged.
 //! * No post of an ordinary member is stored.
@@ -19,7 +20,8 @@ use crate::rng::SeededRng;
 use crate::run_log::RunLog;
 
 const CHANNEL: &str = "news";
-/// A probe gives up a connection without frames, or a request without a response, after this time.
+/// After this time, a probe gives up on a connection that receives no frames, or on a request that
+/// gets no response.
 const SILENCE_TIMEOUT: Time = 5 * SECOND;
 
 /// What a user does in the channel.
@@ -28,7 +30,8 @@ enum Behavior {
     Owner,
     Admin,
     Stays,
-    /// Is removed and added again. A delayed request may change the membership at any time.
+    /// The user is removed and added again. A delayed request may change their membership at any
+    /// time.
     Rejoins,
     /// Is removed for good.
     IsRemoved,
@@ -154,7 +157,8 @@ impl ChannelWorkload {
         }
     }
 
-    /// Replaces broken connections, and now and then a working one while the workload runs.
+    /// Replaces broken connections. While the workload runs, it also replaces a working connection
+    /// now and then.
     fn reconnect(&mut self, probes: &mut [Probe], now: Time, nodes: usize, is_active: bool) {
         for participant in &mut self.participants {
             let probe = &mut probes[participant.probe];
@@ -249,7 +253,8 @@ impl Participant {
                     return Err("member-posted: an ordinary member's post is stored".to_owned());
                 }
             }
-            // A connection does not receive its own posts, so an author's has gaps.
+            // Check for gaps only if the user cannot post. A connection does not receive its own
+            // posts, so an author sees gaps.
             ServerFrame::Deliver(deliver) if !self.may_post() => {
                 return deliver.messages.iter().try_for_each(|post| self.check_post(post));
             }

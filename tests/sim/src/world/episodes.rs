@@ -1,16 +1,17 @@
-//! Episodes: short scripts that a run plays after its final read. Most need more nodes than replicas.
+//! Episodes: short scripts that a run plays after its final read. Most need more nodes than
+//! replicas.
 //!
-//! Under random traffic, the next message or reconnect repairs what a connection has missed, so the
-//! history shows nothing. An episode instead uses new users in an otherwise idle cluster, injects
-//! one fault at one moment, and checks a connection that stays open. It starts from the placement,
-//! leaders and sources that the run's faults have left.
+//! Random traffic hides some bugs: if a connection misses something, the next message or reconnect
+//! repairs that, and the history shows nothing wrong. An episode instead uses new users in an
+//! otherwise idle cluster, injects one fault at one moment, and checks a connection that stays
+//! open. It starts from the placement, leaders and sources that the run's faults have left.
 //!
-//! A *gateway* is the node that a client is connected to. Its *source* is the replica that it
-//! queries and polls for a shard that it does not hold. A *probe* is a client that the script
-//! drives step by step, unlike the *devices* that make the random traffic.
+//! A *gateway* is the node that a client is connected to. For a shard that the gateway does not
+//! hold, its *source* is the replica that it queries and polls. A *probe* is a client that the
+//! script drives step by step, unlike the *devices* that make the random traffic.
 //!
-//! A failed `ensure` or `wait_for` only skips the episode, because its situation did not arise. A
-//! failed `check` or `expect` is a violation.
+//! A failed `ensure` or `wait_for` only skips the episode, because the situation that it tests did
+//! not arise. A failed `check` or `expect` is a violation.
 
 pub(super) mod availability;
 mod delivery;
@@ -33,7 +34,8 @@ use crate::network::{LatencyRange, MS, SECOND, Time};
 use crate::probe::Probe;
 use crate::rng::SeededRng;
 
-/// Episodes fit several round trips into a node's one-second timeouts, so messages must be fast.
+/// The maximum network delay during episodes. It is short, because episodes need several round
+/// trips within one of a node's one-second timeouts.
 const NETWORK_DELAY_MAX: Time = 5 * MS;
 /// After this time, a node has noticed a change of connectivity and has chosen its sources again.
 const DETECTION_TIME: Time = 700 * MS;
@@ -105,7 +107,8 @@ struct Group {
 }
 
 impl World {
-    /// Plays the episodes of the run's settings. The devices and their history end here.
+    /// Plays the episodes that the run's settings list. The devices take no part in them: they are
+    /// removed first, and nothing more is added to their history.
     pub(super) fn play_episodes(&mut self) {
         let dormancy = self.settings.inbox.map(|_| Episode::OldConversation);
         let can_repair = self.settings.engine.is_some() && self.settings.replication > 1;
@@ -119,7 +122,8 @@ impl World {
             self.trace(&format!("episode {episode:?} begins"));
             let incarnations = self.network.0.lock().incarnations.clone();
             let verdict = self.play(episode);
-            // A damaged disk can still stop a node, which the monitor checks.
+            // A damaged disk can still stop a node during an episode. The episode is then skipped
+            // instead of failed, because the monitor already checks such exits.
             let restarts_nodes = episode == Episode::OldConversation
                 || (episode == Episode::EveryReplicaDamaged && !self.monitor.has_damage());
             let has_restarted =
@@ -168,7 +172,8 @@ impl World {
         self.run_for(DETECTION_TIME);
         self.wait_for("the replicas settle", Self::replicas_are_settled)?;
         let mut rng = SeededRng::new(self.settings.seed, &format!("episode {}", self.probes.len()));
-        // Only the log of a shard that no split has created can be replayed from its start.
+        // Use a shard that was not created by a split, because only the log of such a shard can be
+        // replayed from its start.
         let shards = self.cluster_config().shards.iter().filter(|(_, it)| it.parent.is_none());
         let shards: Vec<GroupId> = shards.map(|(id, _)| *id).collect();
         let shard = *rng.pick(&shards);
@@ -203,7 +208,7 @@ impl World {
         ready.filter(|node| !self.is_placed_on(shard.0, *node)).collect()
     }
 
-    /// Returns the leader of `shard`, if all its replicas run and name the same.
+    /// Returns the leader of `shard`, if all its replicas are running and agree on who leads.
     fn agreed_leader(&self, shard: GroupId) -> Option<usize> {
         let leader_at = |node: usize| {
             let groups = self.servers[node].view()?.groups();
@@ -215,7 +220,7 @@ impl World {
         is_agreed.then(|| node_index(cluster_config::NodeId(leader)))
     }
 
-    /// Returns an unused name whose `slots` are all in `shard`.
+    /// Returns an unused name for which all the slots that `slots` computes belong to `shard`.
     fn find_name(
         &self,
         prefix: &str,
@@ -266,8 +271,10 @@ impl World {
         self.run_for(DETECTION_TIME);
     }
 
-    /// Connects the receiver to the gateway, and makes the first follower the gateway's source: it
-    /// is the only replica within reach meanwhile, and a gateway keeps the replica that answered.
+    /// Connects the receiver to the gateway, and makes the first follower the gateway's source.
+    ///
+    /// To achieve that, the gateway is cut off from the other replicas while the receiver connects.
+    /// A gateway keeps using the replica that answered.
     fn connect_through_follower(&mut self, fixture: &Fixture) -> Outcome {
         self.cut_gateway_from(fixture, &[fixture.leader, fixture.followers[1]]);
         self.connect_probe(fixture.receiver, fixture.gateway)?;

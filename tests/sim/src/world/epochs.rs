@@ -27,7 +27,8 @@ pub(super) struct EpochChecker {
     /// The number of handshakes so far.
     epoch: u64,
     last_handshake: Seq,
-    /// Removals after the current position: the last seq before each, and its change number.
+    /// The member removals that come after the current log position. Each is given by the last seq
+    /// before the removal, and by its change number.
     upcoming_removals: VecDeque<(Seq, ChangeNumber)>,
     /// The last removal before the current position.
     last_removal: ChangeNumber,
@@ -107,8 +108,11 @@ impl World {
         }
     }
 
-    /// After a replica's whole log was replayed, checks that its rows, its node's response and the
-    /// responses of the nodes without a replica agree with it, and records all violations.
+    /// Call this after replaying a replica's whole log. It records a violation for each
+    /// disagreement with that log.
+    ///
+    /// It checks the replica's rows, the response of the replica's node, and the responses of the
+    /// nodes without a replica.
     pub(super) fn finish_epoch_check(
         &mut self,
         index: usize,

@@ -1,5 +1,5 @@
-//! A consumer of the event feed, which asks each node in turn throughout the run. Its requests
-//! reach a node directly, so it also reads from nodes that are cut off.
+//! A simulated consumer of the event feed, which asks each node in turn throughout the run. Its
+//! requests bypass the simulated network, so it also reads from nodes that are cut off.
 
 use checkers::{FeedConsumer, OpValue};
 
@@ -8,7 +8,8 @@ use crate::network::{MS, SECOND, Time};
 
 /// The consumer's API key. It is added to the cluster when a node refuses it.
 const API_KEY: &str = "synod_sk_simulation";
-/// Time between requests. Each builds a router, which is slow in real time.
+/// The time between requests. It is long because each request builds an HTTP router, which is slow
+/// in real time.
 const POLL_INTERVAL: Time = 400 * MS;
 /// After this time, a request to a node that has crashed or is paused is given up.
 const REQUEST_TIMEOUT: Time = 4 * SECOND;
@@ -29,7 +30,7 @@ pub(super) struct FeedClient {
 
 #[cfg(test)]
 impl FeedClient {
-    /// Gives up the request in flight, and sends the next one at `time`.
+    /// Abandons the request in flight, and schedules the next one for `time`.
     pub(super) fn suspend_until(&mut self, time: Time) {
         self.in_flight = None;
         self.next_at = time;
@@ -62,7 +63,8 @@ impl World {
     fn on_feed_response(&mut self, node: usize, status: u16, body: &[u8]) {
         self.feed.next_at = self.now + POLL_INTERVAL;
         if status == 401 {
-            // Only the leader of the metadata group accepts the proposal.
+            // The node does not know the API key yet, so add it. Propose it at every node, because
+            // only the leader of the metadata group accepts the proposal.
             for server in self.servers.iter().filter(|server| server.is_ready()) {
                 server.view().into_iter().for_each(|view| server.spawn(view.add_api_key(API_KEY)));
             }

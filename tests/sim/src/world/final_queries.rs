@@ -20,8 +20,8 @@ use crate::network::{SECOND, Time};
 
 /// An idle node must respond within this time.
 const QUERY_TIMEOUT: Time = 10 * SECOND;
-/// A user must be shown as offline at most 5 s plus 1 s after their last frame. The rest allows for
-/// that frame's network delay.
+/// How long to wait before checking that a user is shown as offline. The limit is 5 s plus 1 s
+/// after the user's last frame, and the remaining time allows for that frame's network delay.
 const OFFLINE_WAIT: Time = 8 * SECOND;
 /// The largest allowed page of the conversation list. No simulated user has more conversations.
 const LIST_PAGE_MAX: usize = 100;
@@ -29,7 +29,8 @@ const LIST_PAGE_MAX: usize = 100;
 /// Receives the status and body of a REST response.
 pub(crate) type ResponseSlot = Arc<Mutex<Option<(u16, Bytes)>>>;
 
-/// A request to one node about one of several subjects.
+/// A pending request to one node. `subject` is the index of what was asked for, so that the
+/// responses of different nodes can be compared.
 struct PendingQuery {
     node: usize,
     subject: usize,
@@ -37,7 +38,7 @@ struct PendingQuery {
 }
 
 impl World {
-    /// Returns the number of users who have a device. The device with a user's index is theirs.
+    /// Returns the number of users who have a device. Device number `n` belongs to user number `n`.
     pub(super) fn active_user_count(&self) -> usize {
         self.settings.users.min(self.settings.devices)
     }
@@ -75,8 +76,9 @@ impl World {
         self.check_replicas_were_compared();
     }
 
-    /// Checks that a read of each conversation without a read barrier ends with its last message on
-    /// every node, whether or not the node holds the conversation.
+    /// Reads each conversation on every node without a read barrier, and checks that the result
+    /// ends with the conversation's last message. This must hold whether or not the node holds the
+    /// conversation.
     pub(super) fn check_history_on_all_nodes(&mut self) {
         let ids = self.conversations();
         let last_seqs: Vec<u64> = ids.iter().map(|id| self.last_stored_seq(*id)).collect();

@@ -18,7 +18,8 @@ const OBSERVER_ID_BASE: u32 = 1 << 31;
 const PAGE_MESSAGES: usize = 1000;
 
 impl World {
-    /// Reads every conversation and the digest of every shard on the nodes that it is placed on.
+    /// Reads every conversation and the digest of every shard from each node that holds a replica
+    /// of it.
     pub(super) fn read_all_replicas(&mut self) {
         let mut digests: BTreeMap<(u32, u64), (usize, u64)> = BTreeMap::new();
         for index in 0..self.servers.len() {

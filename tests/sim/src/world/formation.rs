@@ -1,8 +1,11 @@
-//! Starts the nodes of a run and lets them form a cluster, in one of the two ways that real nodes do.
+//! Starts the nodes of a run and lets them form a cluster, in one of the two ways that real nodes
+//! do.
 //!
 //! In a *static* cluster, each config file lists all nodes. Otherwise the first node creates the
-//! cluster (`synod init`) and the others join it. The difference matters when a node loses its
-//! tables: it knows only the peers that it finds elsewhere on its disk, and accepts no others.
+//! cluster (`synod init`) and the others join it.
+//!
+//! The difference matters when a node loses its tables. It then knows only the peers that are
+//! recorded elsewhere on its disk, and accepts connections from no others.
 
 use cluster_config::{Command, FeatureLevel, JoinToken};
 use node::EmbeddedNode;
@@ -58,7 +61,8 @@ impl World {
         })
     }
 
-    /// Does for the node with this index what `POST /v1/cluster/join` does, and starts it.
+    /// Adds the node with this index to the cluster in the way that `POST /v1/cluster/join` does,
+    /// and starts the node.
     fn join_cluster(&mut self, index: usize) -> Outcome {
         let id = node_id(index);
         let config = self.servers[index].config();

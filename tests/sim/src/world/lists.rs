@@ -1,5 +1,5 @@
-//! Clients that keep a copy of each user's conversation list by following its token, in short pages and
-//! at each node in turn.
+//! Simulated clients that keep a copy of each user's conversation list. They ask each node in turn
+//! for the changes since their last token, in short pages.
 //!
 //! Invariant: once the cluster is drained, each copy equals the list that a node returns.
 
@@ -10,7 +10,8 @@ use serde_json::Value;
 use super::{ResponseSlot, World};
 use crate::network::{MS, SECOND, Time};
 
-/// Time between requests, over all users. Each builds a router, which is slow in real time.
+/// The time between requests, counted over all users. It is long because each request builds an
+/// HTTP router, which is slow in real time.
 const POLL_INTERVAL: Time = 300 * MS;
 /// After this time, a request to a node that has crashed or is paused is given up.
 const REQUEST_TIMEOUT: Time = 4 * SECOND;
@@ -20,13 +21,13 @@ const CATCH_UP_TIMEOUT: Time = 60 * SECOND;
 const COMPARED_FIELDS: [&str; 5] =
     ["lastSequence", "lastChange", "unread", "delivered", "memberCount"];
 
-/// One user's copy.
+/// One user's copy of their conversation list.
 #[derive(Default)]
 struct ListCopy {
-    /// `None` until the whole list has been read.
+    /// The token with which to ask for changes. `None` until the whole list has been read.
     token: Option<String>,
     entries: BTreeMap<String, Value>,
-    /// When the latest request was sent whose response left no change waiting.
+    /// The send time of the latest request whose response said that no more changes were waiting.
     caught_up_at: Time,
 }
 
@@ -60,12 +61,12 @@ fn entries_of(page: &Value) -> BTreeMap<String, Value> {
 
 #[derive(Default)]
 pub(super) struct ListFollowers {
-    /// By user.
+    /// The copy of each user's list, by user index.
     copies: BTreeMap<usize, ListCopy>,
     /// The user who asked, and the response.
     in_flight: Option<(usize, ResponseSlot)>,
     request_count: usize,
-    /// When the next request is sent; `Time::MAX` once the followers have stopped.
+    /// When the next request is sent; `Time::MAX` once these clients have stopped.
     next_at: Time,
     asked_at: Time,
 }
@@ -107,7 +108,7 @@ impl World {
         lists.next_at = self.now + delay;
     }
 
-    /// Lets the followers read the remaining changes, and stops them.
+    /// Lets the clients that follow the lists read the remaining changes, and then stops them.
     pub(super) fn finish_lists(&mut self) {
         let started = self.now;
         let is_done =
@@ -119,7 +120,7 @@ impl World {
         self.lists.next_at = Time::MAX;
     }
 
-    /// Compares the copy of `user` with the whole list, as `node` has returned it in `page`.
+    /// Compares `user`'s copy of their list with the whole list that `node` has returned in `page`.
     pub(super) fn check_list_copy(&mut self, node: usize, user: usize, page: &Value) {
         let listed = entries_of(page);
         if let Some(ListCopy { entries, .. }) = self.lists.copies.get(&user)

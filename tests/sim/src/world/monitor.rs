@@ -1,7 +1,11 @@
-//! Invariants that are checked while a run is in progress: terms, applied indexes and cursors never
-//! decrease within an incarnation unless the replica is deleted, a node stops only when a fault
-//! explains it, and a node stops after a failed fsync. The `placement` module checks the same
-//! samples.
+//! Checks these invariants while a run is in progress:
+//!
+//! * Terms, applied indexes and cursors never decrease within an incarnation, unless the replica is
+//!   deleted.
+//! * A node stops only when a fault explains it.
+//! * A node stops after a failed fsync.
+//!
+//! The `placement` module runs its checks on the same samples.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +19,7 @@ use crate::run_log::RunLog;
 use crate::server::{Server, ServerState};
 use crate::settings::Settings;
 
-/// Nodes are not checked on every tick, because that would cost more than running them.
+/// How often the nodes are checked. Checking them on every tick would cost more than running them.
 const CHECK_INTERVAL: Time = 10 * MS;
 
 /// A node must exit within this time after a failed fsync.
@@ -24,7 +28,8 @@ const CURSOR_CHECK_INTERVAL: Time = 250 * MS;
 /// The first observer id for cursor samples, above all process numbers.
 const OBSERVER_ID_BASE: u32 = 1 << 30;
 
-/// A failed fsync: the incarnation that it hit, and the time by which that must have exited.
+/// A failed fsync: the incarnation in which it happened, and the time by which that incarnation
+/// must have exited.
 #[derive(Clone, Copy)]
 struct FailedFsync {
     incarnation: u64,
@@ -36,14 +41,15 @@ struct FailedFsync {
 pub(crate) struct InvariantMonitor {
     next_check: Time,
     pub(super) placement: PlacementMonitor,
-    /// The (term, leader) that a majority of its replicas last reported, by group.
+    /// For each group, the (term, leader) that a majority of the group's replicas last reported.
     leaders: BTreeMap<u32, (u64, u64)>,
     /// The last (term, applied index) of each running group, by (node, incarnation).
     last_seen: BTreeMap<(usize, u64), BTreeMap<u32, (u64, u64)>>,
     /// The observer ids of cursor samples, by (node, incarnation, number of deleted replicas).
     observers: BTreeMap<(usize, u64, u64), u32>,
     damaged: BTreeSet<usize>,
-    /// For each node, the number of failed fsyncs so far, and the one that it has yet to exit for.
+    /// For each node, the number of failed fsyncs so far, and the failed fsync after which the node
+    /// has not exited yet, if any.
     failed_fsyncs: BTreeMap<usize, (u64, Option<FailedFsync>)>,
     next_cursor_check: Time,
     /// The divergences that the nodes have reported so far.
@@ -62,8 +68,8 @@ impl InvariantMonitor {
         self.damaged.contains(&node)
     }
 
-    /// Returns whether any disk may have lost acknowledged data. Other nodes may then detect that
-    /// and stop.
+    /// Returns whether any disk may have lost acknowledged data. If so, other nodes may detect the
+    /// loss and stop too.
     pub(crate) fn has_damage(&self) -> bool {
         !self.damaged.is_empty()
     }
@@ -113,8 +119,10 @@ impl InvariantMonitor {
         }
     }
 
-    /// Checks that tables are damaged only by faults. If a bug of the engine lost or revived a row,
-    /// the node would repair it from another replica, and nothing else would show the bug.
+    /// Checks that tables are damaged only by injected faults.
+    ///
+    /// If a bug in the engine lost a row or brought a deleted one back, the node would repair the
+    /// row from another replica, and no other check would notice the bug.
     fn check_table_damage(&mut self, now: Time, server: &Server, run_log: &mut RunLog) {
         let has_damage = server.open_tables().is_some_and(|tables| tables.has_damage());
         if has_damage && !server.tables.has_lost_rows() && self.self_damaged.insert(server.index) {
@@ -124,12 +132,13 @@ impl InvariantMonitor {
         }
     }
 
-    /// Checks that a failed fsync is fatal: its data may be lost, and a later successful fsync
-    /// proves nothing about it.
+    /// Checks that a node exits after a failed fsync. It must, because the data that it tried to
+    /// sync may be lost, and a later successful fsync does not prove that this data is durable.
     fn check_failed_fsyncs(&mut self, now: Time, server: &Server, run_log: &mut RunLog) {
         let (known, failed) = self.failed_fsyncs.entry(server.index).or_default();
         let count = server.disk.failed_syncs();
-        // The process that an fsync failed for may have exited and restarted since the last check.
+        // Count only fsyncs that failed in the current process. The process in which an fsync
+        // failed may have exited and restarted since the last check.
         if std::mem::replace(known, count).max(server.failed_syncs_at_start) < count {
             *failed = server
                 .incarnation()
@@ -162,9 +171,11 @@ impl InvariantMonitor {
         self.next_cursor_check = Time::MAX;
     }
 
-    /// Records every replica's cursors, which must not decrease within an incarnation. Each
-    /// incarnation of each node is a separate observer. So is a node that has deleted a replica,
-    /// because it may get the shard again and replay its log.
+    /// Records every replica's cursors, which must not decrease within an incarnation.
+    ///
+    /// The checkers compare only the samples of one observer, and each incarnation of each node is
+    /// a separate observer. A node also becomes a new observer when it deletes a replica, because
+    /// it may get the shard again and replay its log from an earlier point.
     pub(crate) fn sample_cursors(
         &mut self,
         now: Time,
@@ -197,9 +208,11 @@ impl InvariantMonitor {
         }
     }
 
-    /// Records the leader that a majority of its replicas report for each group. Skipped while a
-    /// shard moves, because two majorities need not overlap then, and once a disk may be corrupted,
-    /// because its node may have forgotten a vote.
+    /// Records, for each group, the leader that a majority of its replicas report.
+    ///
+    /// This is skipped while a shard moves, because two majorities need not overlap then. It is
+    /// also skipped once a disk may be corrupted, because that disk's node may have forgotten a
+    /// vote.
     fn record_leaders(
         &mut self,
         now: Time,
@@ -258,12 +271,14 @@ impl InvariantMonitor {
         }
     }
 
-    /// Returns whether a node with damaged tables may have stopped because of them. That is never
-    /// allowed, even if the run has another fault that could have stopped it.
+    /// Returns whether a node's damaged tables may be the reason why it stopped. Stopping for that
+    /// reason is never allowed, even if the run has another fault that could have stopped the node.
     fn may_be_due_to_tables(&self, server: &Server, reason: &str) -> bool {
         let mentions = |texts: &[&str]| texts.iter().any(|text| reason.contains(text));
         let has_disk_failed = mentions(&["the simulated machine", "injected fault", "is full"]);
-        // A damaged journal can stop a node in many ways, but none of them names the tables' disk.
+        // A damaged journal can stop a node with many different errors, but none of those errors
+        // names the disk of the tables. An error that does name that disk is therefore not due to
+        // the journal.
         let may_be_journal = self.has_damage() && !mentions(&["`memory"]);
         server.tables.has_lost_rows() && !has_disk_failed && !may_be_journal
     }

@@ -9,9 +9,11 @@ use crate::network::{MS, PathConditions, SECOND, Time};
 use crate::server::{CrashKind, Server, ServerState};
 use crate::tables::EngineDisk;
 
-/// A node that is to crash during a write crashes after this time even if it writes nothing.
+/// If a node is scheduled to crash during a write but writes nothing, it crashes after this time
+/// anyway.
 const CRASH_TIMEOUT: Time = 500 * MS;
-/// How long the simulated operator lets a node wait for a permanently lost voter.
+/// How long the simulated operator lets a node wait for a permanently lost voter, before telling
+/// the node to accept the loss of its last write.
 const ACCEPT_LOSS_AFTER: Time = 15 * SECOND;
 
 impl World {
@@ -294,7 +296,8 @@ impl World {
         });
         expired.iter().for_each(|planned| self.heal_fault(planned));
         for (at, node, crash) in std::mem::take(&mut self.pending_crashes) {
-            // A node whose disk has stopped usually exits by itself first; see `on_node_exit`.
+            // A node whose disk has stopped usually exits by itself before this deadline; see
+            // `on_node_exit`.
             if at > now {
                 self.pending_crashes.push((at, node, crash));
             } else if self.is_running(node) {
@@ -330,9 +333,11 @@ impl World {
         }
     }
 
-    /// Plays the operator. A node that cannot tell whether its damaged last write was acknowledged
-    /// waits for all other voters, even for one that is permanently lost. If the write was only
-    /// torn by a crash, telling the node to accept the loss must lose nothing.
+    /// Simulates an operator who tells a blocked node to accept the loss of its last write.
+    ///
+    /// If a node's last write is damaged, the node may be unable to tell whether that write was
+    /// acknowledged. It then waits for all other voters, even for one that is permanently lost. If
+    /// the write was merely torn by a crash, accepting the loss must not lose any data.
     pub(super) fn accept_loss_if_blocked(&mut self) {
         if !self.servers.iter().any(Server::is_lost) {
             return;
@@ -370,8 +375,8 @@ impl World {
         }
     }
 
-    /// Removes and returns the crash scheduled for this node, if any. It explains why the node
-    /// exited.
+    /// Removes and returns the crash scheduled for this node, if any. If the node has exited by
+    /// itself, such a crash is the explanation.
     pub(super) fn take_pending_crash(&mut self, node: usize) -> Option<CrashKind> {
         let index = self.pending_crashes.iter().position(|(_, failing, _)| *failing == node)?;
         Some(self.pending_crashes.swap_remove(index).2)

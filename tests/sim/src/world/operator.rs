@@ -11,29 +11,30 @@ use crate::network::{MS, Time};
 use crate::rng::SeededRng;
 use crate::server::{Server, ServerState};
 
-/// How often the operator retries what it could not propose.
+/// How often the operator retries a command that it could not propose.
 const RETRY_INTERVAL: Time = 20 * MS;
-/// How often it proposes the split threshold. Each proposal makes a pending move stale.
+/// How often the operator proposes the split threshold. Each such proposal changes the cluster
+/// config, which makes a pending move stale.
 const THRESHOLD_RETRY_INTERVAL: Time = 250 * MS;
 /// The shortest allowed delay before the cluster replaces the replicas of an unreachable node.
 const REPAIR_AFTER: Duration = Duration::from_secs(10);
 
-/// A shard and the voters that it is to have.
+/// A shard, and the voters that it should have after a move.
 type MoveTarget = (GroupId, Vec<NodeId>);
 
 #[derive(Default)]
 pub(super) struct Operator {
     /// The moves that are still to be proposed, each with the time at which it is given up.
     pub(super) pending_moves: Vec<(Time, ShardMove)>,
-    /// The shard that was last asked to move, and its voters before that.
+    /// The shard that was last asked to move, and the voters that it had before that move.
     previous: Option<MoveTarget>,
     next_at: Time,
     next_threshold_at: Time,
 }
 
 impl World {
-    /// Proposes the pending moves. Once a node is lost, shortens the delay before its replicas are
-    /// replaced, if other nodes can take them.
+    /// Proposes the pending shard moves. Once a node is permanently lost, it also shortens the
+    /// delay before that node's replicas are replaced, if other nodes can take them.
     pub(super) fn run_operator(&mut self) {
         let has_formed = self.monitor.placement.config().is_some();
         if !self.settings.is_partially_replicated()
@@ -56,7 +57,8 @@ impl World {
             self.propose(&Command::ChangeSetting(Setting::ShardSplitBytes(bytes)));
         }
         self.operator.pending_moves.retain(|(until, _)| *until > now);
-        // One at a time, because each move makes the config that the others would expect stale.
+        // Propose one move at a time. Each move changes the cluster config, so other moves based on
+        // the same config would be stale.
         let mut pending = self.operator.pending_moves.iter().enumerate();
         let next = pending.find_map(|(position, (_, choice))| {
             let previous = self.operator.previous.as_ref();
@@ -70,8 +72,10 @@ impl World {
         }
     }
 
-    /// Returns the split threshold that the cluster is to have, unless it has it. The threshold is
-    /// low only while the workload runs, so that no split starts during the final checks.
+    /// Returns the split threshold that the cluster should have, or `None` if it already has it.
+    ///
+    /// The threshold is low only while the workload runs, so that no split starts during the final
+    /// checks.
     pub(super) fn pending_split_threshold(&self) -> Option<u64> {
         let current = self.monitor.placement.config()?.settings.shard_split_bytes;
         let wanted = if self.settings.splits_by_size && self.workload_active {

@@ -1,12 +1,12 @@
-//! Follows where shards are placed, and checks the invariants of partial replication.
+//! Tracks where shards are placed, and checks the invariants of partial replication.
 //!
 //! At all times:
 //! * No node deletes its replica of a shard while it is one of the shard's voters.
 //! * No two replicas on one disk have the same slot.
 //!
 //! After healing:
-//! * Every move and split ends.
-//! * A node keeps nothing of the shards that are not placed on it.
+//! * Every move and split finishes.
+//! * A node keeps no data of the shards that are not placed on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -64,7 +64,8 @@ impl<'a> NodeSample<'a> {
     }
 }
 
-/// A group's voters, according to the leader that was at `position`.
+/// A group's voters, as reported by one of its leaders. `position` identifies that leader and how
+/// far its log reached.
 #[derive(Default)]
 struct KnownVoters {
     /// The leader's term, its node and its last log index.
@@ -79,7 +80,7 @@ pub(super) struct PlacementMonitor {
     config: Option<ClusterConfig>,
     /// The applied index of the metadata group when `config` was last read.
     config_index: u64,
-    /// Describes a move or split that `config` still calls for.
+    /// A description of a move or split that `config` still requires, if there is one.
     pending_change: Option<String>,
     voters: BTreeMap<u32, KnownVoters>,
     /// The shards on each disk at the previous sample, by (node, incarnation).
@@ -100,7 +101,7 @@ impl PlacementMonitor {
     }
 
     /// Checks the samples. Returns (node, group) for each replica that was deleted since the
-    /// previous ones.
+    /// previous samples were taken.
     pub(super) fn check(
         &mut self,
         now: Time,
@@ -198,8 +199,8 @@ impl World {
         (0..self.servers.len()).filter(|node| replicas.contains(&node_id(*node))).collect()
     }
 
-    /// Returns whether `group` is placed on `node`. The metadata group is on every node, and the
-    /// group of an unfinished split is where its parent is.
+    /// Returns whether `group` is placed on `node`. The metadata group is on every node. The new
+    /// group of an unfinished split is on the same nodes as its parent.
     pub(super) fn is_placed_on(&self, group: u32, node: usize) -> bool {
         let config = self.cluster_config();
         let group = GroupId(group);
@@ -221,7 +222,7 @@ impl World {
         })
     }
 
-    /// Describes what a running node still has of the shards that are not placed on it.
+    /// Describes the data that a running node still has from shards that are not placed on it.
     pub(super) fn leftovers(&self, node: usize) -> Vec<String> {
         let server = &self.servers[node];
         let Some(view) = server.view() else { return Vec::new() };
@@ -242,7 +243,7 @@ impl World {
         leftovers
     }
 
-    /// Waits until no node has anything of a shard that is not placed on it.
+    /// Waits until no node has any data left from a shard that is not placed on it.
     pub(super) fn check_removed_replicas_are_deleted(&mut self) {
         let deadline = self.now + DELETION_TIMEOUT;
         loop {
@@ -265,7 +266,10 @@ impl World {
     }
 
     /// Checks that every shard has as many running replicas as the replication factor, so that the
-    /// final read covers that many. A lost node is excused only if no other node can replace it.
+    /// final read covers that many.
+    ///
+    /// A replica may be missing only if its node is permanently lost and no other node can replace
+    /// it.
     pub(super) fn check_shards_are_fully_replicated(&mut self) {
         let samples = NodeSample::take_all(&self.servers);
         let mut violations = Vec::new();

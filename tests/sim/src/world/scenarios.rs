@@ -1,5 +1,7 @@
-//! Regression scenarios: cases that a seed once drew, scripted so that they outlive changes to what
-//! seeds draw. Each script fails unless its case occurs; the history then goes through all checks.
+//! Regression scenarios. Each scripts a case that a random seed once produced, so that the case is
+//! still tested after a change to what the seeds draw.
+//!
+//! Each script fails unless its case occurs. The history then goes through all checks.
 
 mod availability;
 mod load;
@@ -190,13 +192,15 @@ fn without_predecessors_the_checker_reports_the_abandoned_send() {
     assert!(report.violations.iter().any(is_found), "{report}");
 }
 
-/// The session forgot its position when the member was removed, and sent old messages again.
+/// Regression test: the session forgot its position when the member was removed, and sent old
+/// messages again.
 #[test]
 fn a_member_who_is_removed_and_added_again_receives_nothing_twice() {
     assert_passes(Settings { groups: 1, ..settings() }, |world| {
         let group = ConversationId::group(&GroupId::parse("g0").expect("a valid name"));
         let is_member = |world: &World| world.devices[0].group_admin.groups["g0"][&1];
-        // Its stored cursor stays at the start, so only the session knows what it was sent.
+        // The member confirms nothing, so its stored cursor stays at the start, and only the
+        // session knows which messages were sent.
         world.devices[1].overrides.withholds_confirmations = true;
         world.wait_for("messages arrive", |world| world.devices[1].received(group) >= 5)?;
         let connection = world.devices[1].connection();
@@ -213,7 +217,8 @@ fn a_member_who_is_removed_and_added_again_receives_nothing_twice() {
     });
 }
 
-/// A lagging node reported a lower `delivered` status than the sender had already received.
+/// Regression test: a lagging node reported a lower `delivered` status than the sender had already
+/// received.
 #[test]
 fn a_sender_that_reconnects_to_a_lagging_node_sees_no_status_go_back() {
     assert_passes(settings(), |world| {
@@ -224,7 +229,8 @@ fn a_sender_that_reconnects_to_a_lagging_node_sees_no_status_go_back() {
             let of_peer = cursors.into_iter().flatten().find(|(_, it)| it.user.as_str() == "u1");
             of_peer.map_or(0, |(_, cursor)| cursor.delivered.0)
         };
-        // A node that cannot reach the leader admits only sessions that it has recently verified.
+        // Connect to the lagging node once beforehand. A node that cannot reach the leader admits
+        // only sessions that it has recently verified.
         world.connect(0, lagging)?;
         world.connect(0, leader)?;
         world.connect(1, leader)?;
@@ -240,7 +246,8 @@ fn a_sender_that_reconnects_to_a_lagging_node_sees_no_status_go_back() {
     });
 }
 
-/// The leader waited 30 s for the lost response, and sent the follower no entries meanwhile.
+/// Regression test: the leader waited 30 s for the lost response, and sent the follower no entries
+/// meanwhile.
 #[test]
 fn a_follower_catches_up_after_the_response_to_its_snapshot_is_lost() {
     assert_passes(Settings { snapshot_entries: 20, keep_entries: 0, ..settings() }, |world| {
@@ -271,8 +278,11 @@ fn a_follower_catches_up_after_the_response_to_its_snapshot_is_lost() {
     });
 }
 
-/// A follower that skipped the split entry through a snapshot waited for the split to finish before
-/// it started the new group. The new group needed its vote to finish the split.
+/// Regression test for a deadlock during a shard split.
+///
+/// A follower had installed a snapshot, and so had skipped the log entry of the split. It then
+/// waited for the split to finish before starting the new Raft group. But the new group needed that
+/// follower's vote to finish the split.
 #[test]
 fn a_follower_that_skipped_a_split_helps_to_elect_the_new_shards_leader() {
     assert_passes(Settings { snapshot_entries: 20, keep_entries: 0, ..settings() }, |world| {
@@ -305,7 +315,8 @@ fn a_follower_that_skipped_a_split_helps_to_elect_the_new_shards_leader() {
     });
 }
 
-/// An overloaded shard worked through commands whose senders had timed out and retried.
+/// Regression test: an overloaded shard kept processing commands whose senders had already timed
+/// out and retried.
 #[test]
 fn an_overloaded_shard_refuses_commands_before_their_senders_time_out() {
     let busy =
@@ -324,7 +335,8 @@ fn an_overloaded_shard_refuses_commands_before_their_senders_time_out() {
     });
 }
 
-/// The log index at which a request in flight from `node` asks for a digest of the shard.
+/// Returns the log index for which `node` has requested a digest of the shard, if such a request is
+/// in flight.
 fn digest_request(world: &World, node: usize) -> Option<u64> {
     world.network.find(|event| match event {
         Event::Node {
@@ -342,8 +354,10 @@ fn digest_request(world: &World, node: usize) -> Option<u64> {
     })
 }
 
-/// The old and the new leader compared replicas at once. A replica serves one request per group,
-/// so they displaced each other until the old leader timed out.
+/// Regression test: the old and the new leader compared replicas at the same time.
+///
+/// A replica serves one digest request per group, so the two leaders' requests displaced each other
+/// until the old leader timed out.
 #[test]
 fn a_former_leader_abandons_its_comparison_of_replicas() {
     assert_passes(settings(), |world| {
@@ -353,12 +367,14 @@ fn a_former_leader_abandons_its_comparison_of_replicas() {
         };
         world.wait_for("a digest of a future entry is requested", is_ahead)?;
         let index = digest_request(world, old).unwrap_or(0);
-        // Without new messages that entry does not come, so the comparison stays open.
+        // Stop the workload. Without new messages, the log never reaches the requested index, so
+        // the comparison stays open.
         world.workload_active = false;
         let view = world.servers[old].view().ok_or("the leader runs")?;
         world.servers[old].spawn(view.transfer_leader(SHARD, new as u64 + 1));
         world.wait_for("leadership moves", |world| world.leads(new) && !world.leads(old))?;
-        // It polls every 250 ms, and notices after the next poll.
+        // The former leader polls every 250 ms, and notices after its next poll that it no longer
+        // leads.
         world.run_for(400 * MS);
         ensure("the comparison cannot have ended", world.applied(new) < index)?;
         let compared =

@@ -12,7 +12,7 @@ use crate::probe::Probe;
 
 /// How long a script waits for a condition, in virtual time.
 pub(super) const TIMEOUT: Time = 30 * SECOND;
-/// How often a probe sends a request that fails temporarily.
+/// The most attempts that a probe makes for a request that fails temporarily.
 const ATTEMPTS_MAX: usize = 20;
 const RETRY_INTERVAL: Time = 250 * MS;
 
@@ -36,7 +36,7 @@ impl World {
         ensure(what, self.run_until(self.now + TIMEOUT, condition))
     }
 
-    /// Proposes something once a second until `is_done` holds.
+    /// Repeats a proposal once a second until `is_done` holds.
     pub(super) fn propose_until(
         &mut self,
         what: &'static str,
@@ -51,7 +51,7 @@ impl World {
         ensure(what, is_done(self))
     }
 
-    /// Moves a shard to these nodes, the first of which is to lead it.
+    /// Moves a shard to these nodes. The first of them is meant to become its leader.
     pub(super) fn place(&mut self, group: GroupId, nodes: [usize; 3]) -> Outcome {
         let to = nodes.map(node_id);
         self.propose_until(
@@ -105,7 +105,8 @@ impl World {
         Err("a message is stored")
     }
 
-    /// Sends a REST request until it succeeds, or conflicts with an earlier attempt.
+    /// Repeats a REST request until it succeeds, or until a conflict response shows that an earlier
+    /// attempt has already taken effect.
     pub(super) fn request_until_done(
         &mut self,
         probe: usize,

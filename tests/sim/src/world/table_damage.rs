@@ -1,7 +1,8 @@
 //! Damages the tables of nodes, and checks that the nodes repair them.
 //!
-//! Unlike a damaged journal, damaged tables excuse nothing. The node has kept its votes and its log,
-//! and another replica has each row. So it must keep running and end with the same rows as they.
+//! Unlike a damaged journal, damaged tables do not relax any check. The node still has its votes
+//! and its log, and another replica has each row. So the node must keep running, and must end up
+//! with the same rows as the other replicas.
 
 use store::StoreError;
 
@@ -12,11 +13,11 @@ use crate::tables::{self, EngineDisk, TableDamage};
 
 /// The time in which a cluster without other faults must repair all damage that it has found.
 const REPAIR_TIMEOUT: Time = 60 * SECOND;
-/// How often all rows are read meanwhile.
+/// How often every node is made to read all its rows while the check waits for the repair.
 const SCRUB_INTERVAL: Time = 500 * MS;
 
 impl World {
-    /// Damages a file of each of these nodes. Returns whether there was any.
+    /// Damages one table file on each of these nodes. Returns whether any file was damaged.
     pub(super) fn damage_tables(&mut self, nodes: &[usize], damage: TableDamage) -> bool {
         let mut is_damaged = false;
         for &node in nodes {
@@ -41,13 +42,17 @@ impl World {
     }
 
     pub(super) fn note_table_damage(&mut self, node: usize, what: &str) {
-        // Without `what`, because an offset in the manifest may differ between two runs of a seed.
+        // Leave `what` out of the trace, because it may contain an offset in the manifest, which
+        // can differ between two runs of the same seed.
         self.trace(&format!("the tables of node {} are damaged", node + 1));
         self.notes.push(format!("in the tables of node {}, {what}", node + 1));
     }
 
-    /// Has every node read all its rows, since damage stays unnoticed until something reads it.
-    /// Records a violation unless all are readable after a while. Returns whether they are.
+    /// Checks that all rows become readable on every node, and records a violation if they do not
+    /// after a while. Returns whether they did.
+    ///
+    /// Every node is made to read all its rows, because damage stays unnoticed until something
+    /// reads it.
     pub(super) fn check_tables_are_repaired(&mut self) -> bool {
         let deadline = self.now + REPAIR_TIMEOUT;
         loop {

@@ -24,8 +24,9 @@ use transport::{ClientTls, Encoding, FramedConnection};
 
 /// The schema of the binary client frames.
 const SCHEMA: &str = include_str!("../../../../../proto/schema/frames.proto");
-/// The number of frames pipelined after an invalid token; the first response must refuse the token.
-/// One connection per frame would need a thousand more connections.
+/// How many frames are pipelined on one connection after an invalid token. The first response must
+/// refuse the token. With one connection per frame, the test would need a thousand more
+/// connections.
 const FRAMES_PER_BAD_TOKEN: usize = 8;
 
 /// Returns the field names of the oneof `name` of `message` in a protobuf schema.
@@ -204,11 +205,13 @@ fn history_cases(group: ConversationId, direct: ConversationId) -> Vec<FrameCase
 fn assert_all_frames_covered(world: &World) {
     let mut kinds: BTreeSet<String> =
         all_cases(world, "x").iter().map(|case| case.kind.to_owned()).collect();
-    // It has no response. `tests/changes.rs` checks that it is not relayed for non-members.
+    // This frame has no response to check. `tests/changes.rs` checks that it is not relayed for
+    // non-members.
     kinds.insert("typing".to_owned());
-    // It is answered per user. `tests/presence.rs` checks who may see whose presence.
+    // The node answers this frame separately for each watched user. `tests/presence.rs` checks who
+    // may see whose presence.
     kinds.insert("watch_presence".to_owned());
-    // It has no response, and affects only the caller's own connection.
+    // This frame has no response to check, and affects only the caller's own connection.
     kinds.insert("set_background".to_owned());
     kinds.insert("hello".to_owned());
     assert_eq!(kinds, oneof_fields(SCHEMA, "ClientFrame", "frame"), "every frame has a case");
@@ -308,7 +311,8 @@ impl BinaryConnection {
                     frames::sent::Result::Stored(_) => None,
                     frames::sent::Result::Problem(problem) => Some(problem),
                 },
-                // Not a response: the user's other device has confirmed something.
+                // A `Confirmed` frame with tag 0 is not a response. It reports that the user's
+                // other device has confirmed something.
                 server_frame::Frame::Confirmed(confirmed) if confirmed.tag == 0 => continue,
                 server_frame::Frame::Confirmed(confirmed) => confirmed.problem,
                 server_frame::Frame::HistoryPage(page) => page.problem,
@@ -376,10 +380,12 @@ async fn check_binary_frames(
         Some(expected) => {
             let mut received = Vec::new();
             let hello = hello(world, caller);
-            // Without a token, each frame is the first of its own connection.
+            // If the caller has no token, there is no `Hello`. Each frame is then sent as the first
+            // frame of a separate connection.
             let batch_size = if hello.is_some() { FRAMES_PER_BAD_TOKEN } else { 1 };
             for cases in cases.chunks(batch_size) {
-                // Pipelined right after the token, to catch a node that authenticates too late.
+                // Send the frames right after the token, without waiting for a response, to catch a
+                // node that handles frames before it has authenticated the client.
                 let frames = hello.iter().chain(cases.iter().map(|case| &case.frame)).cloned();
                 let (mut conn, actual) =
                     BinaryConnection::open(world, caller, transport_kind, frames).await;

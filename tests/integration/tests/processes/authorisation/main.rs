@@ -9,7 +9,7 @@ use tests::authorisation::{AuthzMatrix, Verdict, World, fill_path_params};
 use tests::http::{self, HttpResponse};
 use tests::{Cluster, tls};
 
-/// Fewer cells than this means that rows or callers are missing.
+/// The minimum size of the matrix. If fewer cells are checked, some rows or callers are missing.
 const CELLS_MIN: usize = 3000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -25,7 +25,8 @@ use super::frames::oneof_fields;
 /// The schema of the peer protocol.
 const SCHEMA: &str = include_str!("../../../../../proto/schema/peer.proto");
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The node whose certificate the test uses. It is stopped meanwhile.
+/// The node whose certificate the test uses to impersonate it. The real node is stopped during that
+/// time.
 const IMPERSONATED_NODE: u64 = 3;
 
 /// The kinds of caller on the peer port, by the certificate that they present.
@@ -154,9 +155,10 @@ async fn probe_peer_port(world: &World, caller: PeerCaller, node: u64) -> Verdic
     }
 }
 
-/// Returns one request of every kind in the schema, each harmless to a cluster that accepts it.
+/// Returns one request of every kind in the schema. None of them would harm the cluster if it were
+/// accepted.
 fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
-    // An old term, so that even an accepted request changes nothing.
+    // Use an old Raft term, so that even an accepted request changes nothing.
     let vote = Some(wire::Vote { term: 1, node: IMPERSONATED_NODE, committed: false });
     let leader_vote = Some(wire::Vote { term: 1, node: IMPERSONATED_NODE, committed: true });
     let stale_vote_request = wire::VoteRequest { vote, last_log_id: None, transfer_from: None };
@@ -235,10 +237,12 @@ fn subsystem_requests() -> [(&'static str, forward_request::Request); 9] {
         ("presence", "presence", json!({ "users": [USER], "foreground_only": false })),
         ("typing", "post_signal", signal(typing)),
         ("partial", "post_signal", signal(json!({ "Partial": partial }))),
-        // The first byte of an unknown asset, and the status of an unknown upload.
+        // These requests ask for the first byte of an unknown asset, and for the status of an
+        // unknown upload.
         ("asset_read", "read_asset_chunk", json!({ "id": ID, "offset": 0, "length": 1 })),
         ("upload", "upload_step", json!({ "id": ID, "user": USER, "step": "Status" })),
-        // An unknown digest version, and a resolved divergence of group 0.
+        // These two requests are harmless: one names an unknown digest version, and the other
+        // reports a divergence of group 0 as resolved.
         ("digest", "digest", json!({ "version": 0, "query": query, "include_slots": false })),
         ("digest_report", "digest_report", json!({ "Resolved": 0 })),
         ("release_reserve", "release_reserve", json!({})),
@@ -247,9 +251,10 @@ fn subsystem_requests() -> [(&'static str, forward_request::Request); 9] {
     .map(|(label, name, body)| (label, typed_request(name, body)))
 }
 
-/// Builds a typed request. JSON has no byte strings, so the text [`ID`] is turned into one.
+/// Builds a typed request by encoding `body` as CBOR. JSON has no byte strings, so the text [`ID`]
+/// in the body is turned into a CBOR byte string.
 fn typed_request(name: &str, body: serde_json::Value) -> forward_request::Request {
-    /// The head of a string of 16 bytes (RFC 8949, section 3.1).
+    /// The CBOR header of a byte string of 16 bytes (RFC 8949, section 3.1).
     const BYTES_16: u8 = 0x50;
     let mut body = minicbor_serde::to_vec(body).expect("CBOR can encode JSON");
     if let Some(start) = body.windows(ID.len()).position(|bytes| bytes == ID.as_bytes()) {
@@ -292,7 +297,8 @@ async fn check_node_requests(peer_transport: &PeerTransport, matrix: &AuthzMatri
             &actual,
         );
     }
-    // Requests in another node's name: a certificate is valid only for its own node.
+    // The following requests claim to come from another node. They must be refused, because a
+    // certificate is valid only for its own node.
     let vote = Some(wire::Vote { term: 1 << 40, node: 2, committed: false });
     let vote_request = wire::VoteRequest { vote, last_log_id: None, transfer_from: None };
     let leader_vote = Some(wire::Vote { term: 1 << 40, node: 2, committed: true });
@@ -341,8 +347,8 @@ fn verdict_from(response: Result<Bytes, PeerError>) -> Verdict {
     }
 }
 
-/// Starts a peer transport with the caller's certificate that knows node 1 and rejects all incoming
-/// requests.
+/// Starts a peer transport that presents the caller's certificate. The transport knows only the
+/// address of node 1, and rejects all incoming requests.
 async fn start_transport(
     world: &World,
     caller: PeerCaller,

@@ -1,4 +1,5 @@
-//! What a user does in a chat: messages, files, groups, the list, and encryption.
+//! Tests of what a user does with `Messenger`: messages, files, groups, the conversation list, and
+//! encryption.
 
 use synod_client::messenger::{
     ConnectionState, ConversationFilter, Delivery, Draft, KeyBackupUse, MessageEncryption,
@@ -53,7 +54,8 @@ async fn converse(world: &World, alice: &Messenger, bob: &Messenger, team: &Peer
     })
     .await;
 
-    // Larger than one chunk of an upload, and than one segment of an encrypted file.
+    // The file is larger than one chunk of an upload, and larger than one segment of an encrypted
+    // file.
     let content = Vec::from_iter((0..1_500_000u32).map(|index| (index % 251) as u8));
     alice.messages().enqueue(team, world.with_file("photo", &content)).await.expect("queued");
     alice.messages().enqueue(team, NewMessage::text("after")).await.expect("queued");

@@ -62,7 +62,7 @@ impl World {
     }
 
     /// Starts a device, and waits until it has caught up and its user has a key package. Nobody can
-    /// encrypt for a user before that.
+    /// encrypt for a user who has no key package.
     async fn device(&self, device: &str) -> Messenger {
         let messenger = self.start_device(device).await;
         watch_until(&mut messenger.watch_connection(), is_caught_up).await;
@@ -109,7 +109,8 @@ async fn watch_until<S: Clone + Debug>(watcher: &mut Watcher<S>, holds: impl Fn(
     }
 }
 
-/// A list as an application keeps it: built from diffs alone.
+/// The list that an application would show on its screen. It is built only from a subscription's
+/// diffs.
 struct Screen<T, S> {
     updates: Subscription<T, S>,
     items: Vec<T>,
@@ -139,7 +140,7 @@ fn open(messenger: &Messenger, peer: &Peer) -> Screen<TimelineItem, TimelineStat
 }
 
 impl<S: Clone + Debug> Screen<TimelineItem, S> {
-    /// Waits until the rows are these. See [`describe`].
+    /// Waits until the screen shows exactly `rows`, in the format of [`describe`].
     async fn shows(&mut self, rows: &[&str]) {
         self.until(|items, _| items.iter().filter_map(describe).eq(rows.iter().copied())).await;
     }

@@ -1,4 +1,5 @@
-//! What is special about a phone: it is killed, suspended and notified, and its network blocks UDP.
+//! Tests situations that are specific to phones: the app is killed or suspended, it receives push
+//! notifications, and its network blocks UDP.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,8 +27,8 @@ fn second_process(world: &World, device: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// A key that was used twice would show: bob deletes each key after use, so he could not read the
-/// second message.
+/// The test would notice if Alice encrypted two messages with the same key. Bob deletes each key
+/// after use, so he could not decrypt the second of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_process_loses_no_message_or_file_and_uses_no_key_twice() {
     let world = World::start().await;
@@ -56,7 +57,8 @@ async fn a_killed_process_loses_no_message_or_file_and_uses_no_key_twice() {
 
     let mut received = screen.messages();
     assert!(received.iter().all(|it| it.encryption == MessageEncryption::Decrypted));
-    // A message may also have been queued just before a kill, without its line.
+    // Ignore messages that were queued just before a kill, when the process had not yet printed
+    // their ids.
     received.retain(|message| queued.contains(&message.text));
     assert_eq!(Vec::from_iter(received.iter().map(|message| message.text.clone())), queued);
     for message in received {
@@ -75,7 +77,8 @@ async fn a_killed_process_loses_no_message_or_file_and_uses_no_key_twice() {
 fn read_files(directory: &str) -> BTreeMap<std::ffi::OsString, Vec<u8>> {
     let entries = std::fs::read_dir(directory).expect("a directory").flatten();
     let files = entries.filter_map(|it| Some((it.file_name(), std::fs::read(it.path()).ok()?)));
-    // SQLite's readers keep their position in this index, which is no part of the data.
+    // Ignore `store.db-shm`. SQLite's readers record their position in this index file, but it
+    // holds none of the data.
     files.filter(|(name, content)| name != "store.db-shm" && !content.is_empty()).collect()
 }
 
@@ -105,7 +108,8 @@ async fn a_second_process_shows_an_encrypted_notification_and_changes_nothing() 
             break String::from_utf8(output.expect("it runs").stdout).expect("text");
         }
     };
-    // A connected phone does not hold back its own notification, and its store is open meanwhile.
+    // A phone that is connected in the background still gets its notification. The application has
+    // the store open while the second process reads it.
     let mut states = bob.watch_connection();
     bob.set_background(true).await;
     let slow = ConnectionState::Online { transport: TransportInUse::WebSocket, is_caught_up: true };
@@ -113,7 +117,7 @@ async fn a_second_process_shows_an_encrypted_notification_and_changes_nothing() 
     let seq = send(&alice, &to_bob, "in the background").await.seq;
     assert_eq!(notification_of(seq).await, "Alice A.: in the background\n");
 
-    // While it is suspended, alice's new device changes the keys.
+    // While bob's app is suspended, alice's new device changes the conversation's keys.
     bob.suspend().await.expect("it has a directory");
     let before = read_files(&world.path("bob"));
     let tablet = world.device("alice.tablet").await;

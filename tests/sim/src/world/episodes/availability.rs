@@ -1,8 +1,9 @@
-//! The availability checker. While one node half works:
+//! The availability checker. It checks the following while one node is partially failed:
 //!
-//! * every message of a real client is acknowledged and delivered within [`SERVED_WITHIN`], once and
-//!   in order;
-//! * a node is ready exactly if it can serve, and otherwise has sent its clients away;
+//! * every message of a real client is acknowledged and delivered within [`SERVED_WITHIN`], once
+//!   and in order;
+//! * a node reports that it is ready if and only if it can serve, and a node that cannot serve has
+//!   sent its clients away;
 //! * the status of the nodes, from which `synod health` is computed, shows a fault.
 
 use std::net::SocketAddr;
@@ -20,9 +21,10 @@ use crate::sdk_client::SdkClient;
 use crate::server::Server;
 use crate::world::script::{Outcome, ensure};
 
-/// The bound that the README promises.
+/// The time within which a message must be acknowledged and delivered, as the README promises.
 const SERVED_WITHIN: Time = 10 * SECOND;
-/// With this many clients, their conversations are almost certainly in every shard.
+/// The minimum number of clients. With this many, it is almost certain that every shard has one of
+/// their conversations.
 const CLIENTS_MIN: usize = 6;
 const SEND_INTERVAL: Time = 500 * MS;
 
@@ -46,7 +48,8 @@ impl World {
         self.play_partial_failure(PARTIAL_FAILURES[choice])
     }
 
-    /// Like an episode, but fails in the same way if its situation does not arise.
+    /// Runs the availability check with this fault. An episode is skipped if it cannot set up its
+    /// situation, but this function reports that as a failure too.
     #[cfg(test)]
     pub(in crate::world) fn check_availability(&mut self, fault: FaultBuilder) -> Outcome {
         self.play_partial_failure(fault)
@@ -60,13 +63,14 @@ impl World {
             nodes >= 3 && self.servers.iter().all(Server::is_ready),
         )?;
         self.wait_for("the replicas settle", Self::replicas_are_settled)?;
-        // As a load balancer has. A node that has never been ready waits for missing peers.
+        // Wait for the readiness checks, as a load balancer would have done. A node that has never
+        // been ready waits for missing peers before it becomes ready.
         self.wait_for("every node passes its readiness check", |world| {
             let mut gateways = world.servers.iter().filter_map(Server::gateway);
             gateways.all(|gateway| gateway.readiness().ready)
         })?;
         self.start_sdk_clients()?;
-        // These stay on their node, as a client without an SDK does.
+        // These probes never move to another node, like clients that do not use an SDK.
         let mut bystanders = Vec::new();
         for node in 0..nodes {
             bystanders.push(self.add_probe(&format!("bystander{node}"), node)?);
@@ -144,7 +148,8 @@ impl World {
         check("availability: no node's status shows the fault", shows_fault)
     }
 
-    /// Waits for the messages in flight, and checks all that the real clients have sent.
+    /// Waits for the messages in flight, and then checks every message that the real clients have
+    /// sent.
     fn check_service(&mut self) -> Verdict {
         self.run_until(self.now + SERVED_WITHIN, |world| world.check_messages().is_ok());
         self.check_messages().map_err(Failure::Violation)
@@ -178,7 +183,8 @@ impl World {
 }
 
 fn reports_a_fault(status: &NodeStatus) -> bool {
-    // A voter whose journal hangs need not be stalled: it can still install snapshots.
+    // Check the disk status too. A voter whose journal hangs is not always reported as a stalled
+    // voter, because it can still install snapshots.
     status.disk.stalled
         || status.nodes.iter().any(|peer| !peer.alive)
         || status.shards.iter().any(|shard| !shard.stalled_voters.is_empty())

@@ -14,11 +14,14 @@ const SLOW_REQUEST: Time = 850 * MS;
 const ROUNDS: usize = 20;
 
 impl World {
-    /// The last message of a conversation is stored while the poll that names a new connection's
-    /// user is on its way. The remote event stream omits the message, so the session must read it.
+    /// A user connects, and the gateway sends a poll that asks for this user's events. While the
+    /// poll is in flight, the last message of one of the user's conversations is stored.
+    ///
+    /// The remote event stream omits that message, so the session must read it from the shard.
     pub(super) fn message_during_connect(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { gateway, receiver, direct, .. } = fixture;
-        // The first message changes the user's conversation list, which makes a session read.
+        // Send one message in advance. A conversation's first message changes the user's
+        // conversation list, and that alone would make a session read the conversation.
         self.send_direct(fixture)?;
         let until = self.now + SLOW_REQUEST;
         let delay = Delay { request_until: until, ..Delay::default() };
@@ -36,8 +39,10 @@ impl World {
         check("sign-out: open: a connection outlasts its session by 5 s", has_closed)
     }
 
-    /// A last message, a removal and a sign-out are stored while the gateway is cut off for longer
-    /// than a short remote event buffer lasts. No later event reveals that they were missed.
+    /// The gateway is cut off for longer than replicas keep remote events (in runs that shorten
+    /// that time). Meanwhile a message, a removal and a sign-out are stored.
+    ///
+    /// Nothing is stored after them, so no later event tells the gateway that it has missed them.
     pub(super) fn gateway_cut_off(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { gateway, receiver, direct, .. } = fixture;
         let user = self.probes[receiver].user.as_str().to_owned();
@@ -54,7 +59,8 @@ impl World {
         self.sign_out(fixture, signed_out)?;
         self.run_for(SHORT_REMOTE_EVENTS_RETENTION + 500 * MS);
         self.network.heal();
-        // The episode needs open connections, which a gateway closes after 4 s out of contact.
+        // Keep the partition short. The episode needs open connections, and a gateway closes them
+        // after 4 s without contact.
         self.run_for(2 * SECOND);
         ensure("the gateway is soon back in contact", !self.probes[receiver].is_closed())?;
 
@@ -66,8 +72,10 @@ impl World {
         self.expect(signed_out, violation, Probe::is_closed)
     }
 
-    /// The gateway's source answers polls and queries, but no longer applies entries. The gateway
-    /// must change to another, and must not read the stalled one again even if it reaches no other.
+    /// The gateway's source still answers polls and queries, but no longer applies log entries.
+    ///
+    /// The gateway must switch to another replica. It must not read from the stalled replica again,
+    /// even if it cannot reach any other.
     pub(super) fn source_stalls(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { gateway, receiver, direct, followers: [stalled, other], .. } = fixture;
         self.send_direct(fixture)?;
@@ -77,7 +85,8 @@ impl World {
         let violation = "delivery: stalled-source: a gateway keeps a source that applies nothing";
         self.expect(receiver, violation, |probe| probe.has_received(direct, seq))?;
 
-        // A new connection renews the cached profile, which then admits a read without a quorum.
+        // Reconnecting refreshes the gateway's cached profile of the user. The gateway needs that
+        // profile to accept the read below, during which it cannot reach a quorum.
         self.connect_probe(receiver, gateway)?;
         ensure("the message is sent again", self.probes[receiver].has_received(direct, seq))?;
         self.cut_gateway_from(fixture, &[fixture.leader, other]);
@@ -90,8 +99,8 @@ impl World {
         )
     }
 
-    /// A member is removed while the response to a session's read of the group is on its way. The
-    /// messages in it must not follow the `Left` frame.
+    /// A member is removed while their session's read of the group waits for its response. The
+    /// messages in that response must not be delivered after the `Left` frame.
     pub(super) fn removal_during_read(&mut self, fixture: &Fixture) -> Verdict {
         const READ: &str = "session_messages";
         let &Fixture { gateway, receiver, .. } = fixture;
@@ -117,8 +126,8 @@ impl World {
         check("authz: after-left: a message follows the `Left` frame of its group", is_ordered)
     }
 
-    /// Two users of one gateway send and confirm messages, which must add no shard queries to those
-    /// of the gateway's background work.
+    /// Two users on the same gateway send and confirm messages. This must cause no shard queries
+    /// beyond those of the gateway's background work.
     pub(super) fn known_conversation(&mut self, fixture: &Fixture) -> Verdict {
         let gateway = fixture.gateway;
         self.connect_probe(fixture.sender, gateway)?;
@@ -145,8 +154,8 @@ impl World {
         self.wait_for("a confirmation is answered", |it| it.probes[receiver].is_confirmed(tag))
     }
 
-    /// Counts the intercepted shard queries. If mailboxes drop hints, sessions must read instead,
-    /// so their reads do not count.
+    /// Counts the intercepted shard queries. In runs in which mailboxes drop hints, sessions have
+    /// to read the missed data from the shard. Those reads are expected, so they are not counted.
     fn count_queries(&self, node: usize) -> usize {
         let drops_hints = self.settings.mailboxes.is_some();
         let mut names = self.network.intercepted();

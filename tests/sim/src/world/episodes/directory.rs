@@ -12,12 +12,14 @@ use crate::world::script::{Outcome, ensure};
 
 /// A user is shown as offline this long after their last sign of life (`docs/reference/protocol.md`).
 const OFFLINE_WITHIN: Time = 6 * SECOND;
-/// Long enough for every node to give up on a silent one, or to complete a handover.
+/// Long enough for every node to give up on a node that has gone silent, or for a handover to
+/// complete.
 const LONG_FAULT: Time = 5 * SECOND;
 
 impl World {
-    /// The receiver watches the sender, who stays connected while their shard changes its leader,
-    /// loses a replica for a while, splits and moves. The sender must never seem to be offline.
+    /// The receiver watches the sender's presence. The sender stays connected while their shard
+    /// changes its leader, loses a replica for a while, splits and moves. The sender must never
+    /// appear offline.
     pub(super) fn homes_change(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { shard, leader, followers, gateway, sender, receiver, direct, .. } = fixture;
         let spare = self.nodes_without(shard).into_iter().find(|node| *node != gateway);
@@ -26,7 +28,8 @@ impl World {
         self.watch_sender(fixture, spare, gateway)?;
 
         self.place(shard, [followers[0], followers[1], leader])?;
-        // Each home in turn, so that the gateway must watch at one that was cut off.
+        // The gateway gets the sender's presence from one replica of the sender's shard. Cut off
+        // each replica in turn, so that at some point the one that the gateway uses is cut off.
         for home in [leader, followers[0], followers[1]] {
             self.set_network_fault(&Fault::Partition([home].into()), true);
             self.run_for(LONG_FAULT);
@@ -42,7 +45,8 @@ impl World {
         let is_steady = self.probes[receiver].presence_updates() == [true];
         check("presence: blink: a connected user is shown as offline", is_steady)?;
 
-        // A mailbox that holds one hint keeps it for messages, and drops every indicator.
+        // Skip this check if mailboxes hold only one hint. Such a mailbox reserves its only entry
+        // for messages, and drops every typing indicator.
         if self.settings.mailboxes.is_none_or(|it| it.hints_max > 1) {
             self.probes[receiver].start_typing(direct);
             let violation = "presence: a typing indicator does not arrive";
@@ -52,8 +56,8 @@ impl World {
         self.expect_presence(receiver, false)
     }
 
-    /// The sender's node is cut off. The sender must be offline in time, and online again once they
-    /// are connected and the node is back.
+    /// The node that the sender is connected to is cut off. The sender must be shown as offline in
+    /// time, and as online again once the node is back and they have reconnected.
     pub(super) fn gateway_falls_silent(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { leader, gateway, sender, receiver, .. } = fixture;
         self.watch_sender(fixture, gateway, leader)?;
@@ -65,8 +69,10 @@ impl World {
         self.expect_presence(receiver, true)
     }
 
-    /// A user connects while the source of another shard is slow to hear of it, and a message for
-    /// them is stored there meanwhile. The connection must open at once, and get the message.
+    /// A user connects, but the gateway's source for another shard learns of that late. Meanwhile a
+    /// message for the user is stored in that shard.
+    ///
+    /// The connection must open at once, and must still get the message.
     pub(super) fn slow_other_shard(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { shard, leader, gateway, receiver, .. } = fixture;
         let remote = self.cluster_config().shards.keys().copied();
@@ -82,7 +88,8 @@ impl World {
             }
         };
         let group = self.create_group(fixture, other)?;
-        // The first message changes the user's conversation list, which makes a session read.
+        // Send one message in advance. A conversation's first message changes the user's
+        // conversation list, and that alone would make a session read the conversation.
         self.store_message(fixture.sender, &group.to)?;
         self.run_for(DETECTION_TIME + SECOND);
 

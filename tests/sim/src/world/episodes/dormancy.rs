@@ -1,4 +1,5 @@
-//! The episode about conversations that a long list leaves out of a new connection (`docs/design/inbox.md`).
+//! The episode about dormant conversations, which a new connection skips if the user's list is long
+//! (`docs/design/inbox.md`). Their missed messages must still be delivered.
 
 use chat::ConversationId;
 use cluster_config::Slot;
@@ -11,15 +12,18 @@ use crate::server::{CrashKind, Server};
 use crate::world::World;
 use crate::world::script::{Outcome, ensure, user_id};
 
-/// Every connection looks at this many recent conversations, whatever its list's indexes say.
+/// A new connection always checks this many of the user's most recent conversations, regardless of
+/// what the indexes of the conversation list contain.
 const RECENT_CONVERSATIONS: usize = 64;
-/// Longer than the idle time of any run with short idle times, and a pass of the worker.
+/// Long enough for an entry to become dormant: longer than the idle time in any run that shortens
+/// it, plus one pass of the worker.
 const UNTIL_DORMANT: Time = 4 * SECOND;
 
 impl World {
-    /// An old conversation gets a message while a device is offline, twice. The first time its entry then
-    /// becomes dormant. The second time the message wakes the entry, just before all replicas of the
-    /// conversation restart.
+    /// An old conversation gets a message while a device is offline. This happens twice.
+    ///
+    /// After the first message, the conversation's list entry becomes dormant. The second message
+    /// wakes the entry, just before all replicas of the conversation restart.
     pub(super) fn old_conversation(&mut self) -> Verdict {
         let are_ready = |world: &Self| world.servers.iter().all(Server::is_ready);
         ensure("all nodes run", are_ready(self))?;
@@ -28,7 +32,9 @@ impl World {
         let replicas = self.replicas_of(self.cluster_config().shard_of(Slot(direct.slot())));
         let node = replicas[0];
         let sender = self.add_probe("customer", node)?;
-        // An only device would also be sent whatever no device has received.
+        // Give the user a second device. If the receiver were the user's only device, the node
+        // would also send it every message that no device has received, which could hide the bug
+        // that this episode looks for.
         self.add_probe("agent", node)?;
         let receiver = self.add_probe("agent", node)?;
         let to = To::Receiver("agent".to_owned());
@@ -48,7 +54,8 @@ impl World {
         self.connect_probe(sender, node)?;
         let seq = self.store_message(sender, &to)?;
         self.run_for(200 * MS);
-        // Otherwise a node would apply the message again, and learn from that.
+        // Flush the tables. Otherwise a restarted node would apply the message's log entry again
+        // and learn of the message that way, which could hide the bug that this episode looks for.
         for &replica in &replicas {
             ensure("the tables are flushed", self.servers[replica].flush_tables())?;
         }

@@ -7,8 +7,11 @@ use crate::world::World;
 use crate::world::script::{Outcome, ensure};
 
 impl World {
-    /// A shard is split, and a node gets the new half and then the old one. The old half's log
-    /// starts with the slots of both, so the node must join it from a snapshot.
+    /// A shard is split in two. One node then becomes a replica of the new half, and after that of
+    /// the old half.
+    ///
+    /// At the start of its log, the old half still owns the slots of both halves. The node
+    /// therefore cannot replay that log from the start, and must join the old half from a snapshot.
     pub(super) fn halves_on_one_node(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { shard: parent, leader, gateway, receiver, direct, .. } = fixture;
         self.send_direct(fixture)?;
@@ -42,8 +45,10 @@ impl World {
         Ok(self.cluster_config().shard_of(Slot(middle)))
     }
 
-    /// The gateway reaches no replica of a group's shard. A member's connection must serve their
-    /// other conversation meanwhile, and deliver the group's messages when the shard returns.
+    /// The gateway cannot reach any replica of a chat group's shard.
+    ///
+    /// Meanwhile a member's connection must still serve their other conversation, and it must
+    /// deliver the group's messages when the shard returns.
     pub(super) fn shard_unreachable(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { shard, leader, gateway, receiver, direct, .. } = fixture;
         let other = self.cluster_config().shards.keys().copied().find(|id| *id != shard);

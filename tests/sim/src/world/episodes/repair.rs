@@ -13,14 +13,16 @@ use crate::tables::FileBit;
 use crate::world::World;
 use crate::world::script::{Outcome, ensure, user_id};
 
-/// How many random bits of a node are tried, to find one that damages the right rows.
+/// How many random bits of a node's table files are tried, to find one whose flip damages suitable
+/// rows.
 const TRIALS_MAX: usize = 30;
 /// More messages than any conversation of a run has.
 const MESSAGES_MAX: usize = 1 << 20;
 
 impl World {
-    /// A bit flips on every replica of a shard, each in other rows. In half of the runs the replicas
-    /// then restart. They must repair each other, lose no message, and store new ones.
+    /// A bit flips on every replica of a shard, damaging different rows on each. In half of the
+    /// runs the replicas then restart. They must repair each other, lose no message, and store new
+    /// ones.
     pub(super) fn every_replica_damaged(&mut self) -> Verdict {
         let are_ready = |world: &Self| world.servers.iter().all(Server::is_ready);
         ensure("all nodes run", are_ready(self))?;
@@ -33,7 +35,8 @@ impl World {
             let flipped = self.servers[node].tables.engine().and_then(|engine| engine.flip(&bit));
             self.note_table_damage(node, &flipped.ok_or("the bit flips")?);
         }
-        // A node with a damaged journal might not start again.
+        // Do not restart the replicas if a fault has damaged a journal, because that node might not
+        // start again.
         let restarts = SeededRng::new(self.settings.seed, "restart after damage").chance(500);
         if restarts && !self.monitor.has_damage() {
             self.crash_nodes(&replicas, 0, self.now, |_| CrashKind::Kill);
@@ -69,8 +72,8 @@ impl World {
         ids.into_iter().map(|id| view.messages(id, Seq(0), MESSAGES_MAX).ok()).collect()
     }
 
-    /// Returns a bit on each replica that makes rows of `shard` unreadable, but none that the other
-    /// bits do.
+    /// Finds one bit on each replica whose flip makes some rows of `shard` unreadable. No two of
+    /// these bits damage the same row.
     fn find_bits_in_different_rows(
         &mut self,
         shard: GroupId,

@@ -10,8 +10,8 @@ use crate::world::script::ensure;
 const REJECTED_WITHIN: Time = 5 * SECOND;
 
 impl World {
-    /// A device signs out while its gateway and the gateway's source are in a minority. The source
-    /// keeps answering polls, which must not keep the session valid.
+    /// A device signs out while its gateway and the gateway's source are in a minority partition.
+    /// The source keeps answering the gateway's polls, but that must not keep the session valid.
     pub(super) fn sign_out_in_minority(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { gateway, receiver, direct, followers: [source, _], .. } = fixture;
         self.send_direct(fixture)?;
@@ -29,16 +29,18 @@ impl World {
         check("sign-out: served: a session reads history 5 s after it has ended", is_rejected)
     }
 
-    /// A connection catches up without a conversation that it cannot read, although the gateway's
-    /// checkpoint is past that conversation's last message. The device's latest resume token must
-    /// still lead the next connection to the message.
+    /// During catch-up, a connection fails to read one conversation. The gateway's checkpoint is
+    /// nevertheless past that conversation's last message.
+    ///
+    /// When the device reconnects with its latest resume token, it must still receive that message.
     pub(super) fn resume_after_failed_read(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { gateway, receiver, direct, .. } = fixture;
         let first = self.send_direct(fixture)?;
         self.connect_probe(receiver, gateway)?;
         let tag = self.probes[receiver].confirm_read(direct, first);
         self.wait_for("a confirmation is answered", |it| it.probes[receiver].is_confirmed(tag))?;
-        // This connection's token lists no conversation as unconfirmed.
+        // Connect once more to get a resume token. Everything is confirmed now, so the token lists
+        // no conversation as unconfirmed.
         self.probes[receiver].resume_token = Some(String::new());
         self.connect_probe(receiver, gateway)?;
         self.run_for(100 * MS);
@@ -47,7 +49,8 @@ impl World {
 
         let seq = self.send_direct(fixture)?;
         self.run_for(100 * MS);
-        // A session tries a linearizable read and then any replica, for a second each.
+        // Delay the query long enough for both attempts to fail. A session first tries a
+        // linearizable read and then a read from any replica, each for one second.
         let delay = Delay { request_until: self.now + 3 * SECOND, ..Delay::default() };
         self.network.intercept(gateway, Some(("session_positions", delay)));
         self.connect_probe(receiver, gateway)?;

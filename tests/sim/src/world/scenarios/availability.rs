@@ -1,4 +1,4 @@
-//! Scenarios in which real clients chat while one node half works, or while none works.
+//! Scenarios in which real clients chat while one node is partially failed, or while no node works.
 
 use super::{assert_passes, ensure, settings};
 use crate::faults::Fault;

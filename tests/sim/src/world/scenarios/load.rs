@@ -1,10 +1,11 @@
-//! Scenarios in which the only shard is under lasting load, and the nodes have idle threads.
+//! Scenarios in which the only shard is under sustained load, and the nodes have idle threads.
 
 use super::{assert_passes, ensure, settings};
 use crate::network::{MS, SECOND, Time};
 use crate::settings::Settings;
 
-/// The minute after which load counts as lasting, and time to report it and to split.
+/// How long the load is applied. The cluster treats load as sustained after one minute. The rest of
+/// this time is for reporting the load and splitting the shard.
 const LOAD_TIME: Time = 85 * SECOND;
 
 fn busy(users: usize) -> Settings {

@@ -1,4 +1,5 @@
-//! Scenarios with more nodes than replicas. Each places the shards itself.
+//! Scenarios with more nodes than replicas. Each scenario chooses for itself where the shards are
+//! placed.
 
 use chat::UserId;
 use cluster_config::{GroupId, Slot};
@@ -65,8 +66,11 @@ impl World {
     }
 }
 
-/// A seed only notes an episode that cannot create its situation. Here every episode must. The
-/// remote event stream keeps its default retention, so the gateway that is cut off finds no gap.
+/// Checks that every episode can create the situation that it tests. In a random run, an episode
+/// that cannot do so only adds a note to the report.
+///
+/// The remote event stream keeps its default retention here, so the gateway that is cut off finds
+/// no gap in the stream.
 #[test]
 fn every_episode_takes_place() {
     let episodes: &[Episode] = &[
@@ -115,7 +119,8 @@ fn a_shard_without_a_quorum_does_not_stop_connects_and_messages_in_other_shards(
 
 #[test]
 fn sends_and_receipts_in_a_known_conversation_make_no_shard_query() {
-    /// Long enough for each session to be checked again, which does need a query.
+    /// The period in which queries are counted. It is long enough to include the periodic check of
+    /// each session, which does need a query.
     const WINDOW: Time = 8 * SECOND;
     /// How many more of those periodic queries may fall into one window than into another.
     const PERIODIC_QUERIES_SLACK: usize = 6;
@@ -155,7 +160,9 @@ fn a_shard_returns_to_a_node_that_deleted_it_and_restarted() {
         world.place_all_on_first_nodes()?;
         world.connect(0, 2)?;
         world.connect(1, 4)?;
-        // The node first learns of its removal while it runs, then only after a restart.
+        // The shard is moved away from the node twice. The first time, the node learns of its
+        // removal while it is running. The second time it is down, and learns of it only after a
+        // restart.
         for is_down_during_move in [false, true] {
             world.wait_for_messages("messages flow before the move")?;
             ensure("the node has the shard", world.applied(2) > 0)?;
@@ -184,7 +191,8 @@ fn connections_keep_receiving_when_the_source_of_their_node_is_killed() {
         world.connect(0, 3)?;
         world.connect(1, 4)?;
         let connections = world.connections();
-        // A node keeps its source until that fails, so killing each replica in turn hits it.
+        // A node keeps using its source replica until that replica fails. Killing each replica in
+        // turn is therefore sure to hit the source.
         for replica in 0..3 {
             world.wait_for_messages("messages flow with all replicas")?;
             world.kill(&[replica]);

@@ -9,8 +9,11 @@ use crate::world::script::Outcome;
 
 const ROUND_TRIP: Time = 100 * MS;
 const CLIENTS: usize = 4;
-/// To the node and back, from there to the leader and back, and from the leader to a quorum. The rest is
-/// for fsyncs and the simulator's steps.
+/// The time allowed for a request: three round trips, plus a margin for fsyncs and the simulator's
+/// steps.
+///
+/// The round trips are from the client to its node, from that node to the leader, and from the
+/// leader to a quorum.
 const TIME_MAX: Time = 3 * ROUND_TRIP + ROUND_TRIP * 4 / 10;
 
 impl World {

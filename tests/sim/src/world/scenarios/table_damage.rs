@@ -8,7 +8,8 @@ use crate::settings::Settings;
 use crate::tables::EngineSettings;
 use crate::world::{Episode, World};
 
-/// Three nodes that were formed by joins, with the shipped engine and frequent compaction rounds.
+/// Returns the settings for a cluster of three nodes that is formed by joins, uses the shipped
+/// engine and has frequent compaction rounds.
 fn with_engine() -> Settings {
     let engine = EngineSettings {
         write_buffer_bytes: 16 << 10,
@@ -31,11 +32,13 @@ impl World {
     }
 }
 
-/// A round asked the host's disk for its free space, so these scenarios failed on a full host.
+/// Regression test: a compaction round checked the free space of the host's real disk, so these
+/// scenarios failed on a host with a full disk.
 #[test]
 fn a_compaction_round_waits_for_space_on_the_simulated_disk() {
     assert_passes(with_engine(), |world| {
-        // Enough to go on storing messages, but less than a round needs for the journal.
+        // This is enough free space to keep storing messages, but less than a compaction round
+        // needs for the journal.
         world.servers[0].disk.set_free_bytes(64 << 20);
         let purged = world.servers[0].purged_index(SHARD);
         world.run_for(15 * SECOND);
@@ -47,7 +50,8 @@ fn a_compaction_round_waits_for_space_on_the_simulated_disk() {
     });
 }
 
-/// The node that created the cluster knew its peers only from its tables, and so refused them all.
+/// Regression test: the node that created the cluster knew its peers only from its tables. After
+/// losing the tables, it refused all peers.
 #[test]
 fn the_first_node_finds_its_peers_after_losing_its_tables() {
     assert_passes(with_engine(), |world| {
@@ -57,7 +61,8 @@ fn the_first_node_finds_its_peers_after_losing_its_tables() {
     });
 }
 
-/// The node exited at every start, because its log began after the state in its tables.
+/// Regression test: a node with outdated tables exited at every start, because its log began at a
+/// later index than the one that its tables had applied.
 #[test]
 fn a_node_with_older_tables_fetches_what_it_lacks() {
     assert_passes(with_engine(), |world| {
@@ -69,7 +74,10 @@ fn a_node_with_older_tables_fetches_what_it_lacks() {
     });
 }
 
-/// Every node gave up its tables. A seed only notes it if the episode finds no bits to flip.
+/// Regression test: when all replicas were damaged, every node discarded its tables.
+///
+/// This test requires the episode to pass. A random run only adds a note if the episode finds no
+/// bits to flip.
 #[test]
 fn replicas_that_are_all_damaged_repair_each_other() {
     let report = run_scenario(
@@ -80,8 +88,9 @@ fn replicas_that_are_all_damaged_repair_each_other() {
     assert!(!report.has_violations() && report.notes.contains(&passed), "{report}");
 }
 
-/// The list of ranges was dropped when the snapshot's second part arrived, so the follower kept the
-/// rows that the leader had deleted.
+/// Regression test: a follower was sent a snapshot of only the key ranges that differed. It dropped
+/// the list of those ranges when the second part arrived, and so kept rows that the leader had
+/// deleted.
 #[test]
 fn a_follower_that_gets_only_the_differing_ranges_deletes_rows_too() {
     let busy =
