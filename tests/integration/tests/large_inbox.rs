@@ -568,7 +568,7 @@ async fn flag_reaches_the_other_devices_and_an_entry_has_its_names_and_mentions(
     let id = &group["conversationId"];
     assert_eq!(
         flags,
-        json!({ "conversationId": id, "pinned": true, "archived": false, "muted": false })
+        json!({ "conversationId": id, "pinned": true, "archived": false, "muted": false, "notifications": "all" })
     );
 }
 
