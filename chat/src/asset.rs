@@ -1,13 +1,13 @@
 //! State machines for asset metadata and per-user storage quotas. An asset is a file that messages
 //! refer to.
 //!
-//! The file's bytes never pass through here. An asset record holds the owner, the hash, the holders
-//! that have the bytes on stable storage, and the conversations the asset was granted to. Read
-//! access follows from the grants and from the membership of those conversations at the time of the
-//! read.
+//! This module never handles the file's bytes. An asset record contains the owner, the hash, the
+//! holders and the grants. A holder is a node or object store that has the bytes on stable storage.
+//! A grant gives one conversation access to the asset. Read access depends on the grants, and on
+//! who is a member of those conversations at the time of the read.
 //!
-//! The record lives in the shard of the asset id, while storage usage lives in the user's shard, so
-//! quota is reserved there before the record is created.
+//! The record lives in the shard of the asset id, but a user's storage usage lives in the user's
+//! shard. Quota is therefore reserved in the user's shard before the record is created.
 
 mod grant_epoch;
 mod storage;
@@ -115,7 +115,8 @@ pub struct Asset {
     /// The conversations that have been granted access to the asset. Each maps to the highest grant
     /// epoch of the `Grant` commands for that conversation.
     pub grants: BTreeMap<ConversationId, GrantEpoch>,
-    /// The numbers of the open reports that keep the asset from being deleted.
+    /// The numbers of the open moderation reports that keep the asset from being deleted. Each
+    /// number in this set is called a hold.
     pub holds: BTreeSet<u64>,
     /// Whether the owner deleted the asset while an open report was listed in `holds`. Only
     /// moderators can read a withdrawn asset. It is deleted when its last hold is removed.
@@ -317,7 +318,7 @@ fn grant(
     by: &UserId,
 ) -> Outcome {
     if asset.grants.is_empty() && *by != asset.owner {
-        // Without a grant only the owner can read the asset, so only the owner can share it.
+        // The asset has no grants yet, so only the owner can read it. Nobody else may share it.
         return Outcome::Refused(Refusal::AssetNotAccessible);
     }
     if let Some(granted) = asset.grants.get_mut(&id) {

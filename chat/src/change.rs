@@ -58,8 +58,10 @@ pub enum ChangeKind {
     Reacted {
         /// The message reacted to.
         seq: Seq,
-        /// The reaction; an empty string removes it. A stored reaction reads as empty once it has
-        /// been replaced or removed, or its message is gone.
+        /// The reaction, or an empty string if the user removed their reaction.
+        ///
+        /// When a stored change is read, this field is also empty if the reaction has since been
+        /// replaced or removed, or if the message is gone.
         reaction: String,
     },
     /// The group was renamed.
@@ -146,7 +148,7 @@ pub struct MessagePatch {
     pub metadata: MetadataEdit,
     /// The change numbers of its edits, ascending.
     pub edits: Vec<ChangeNumber>,
-    /// The total length of the content of its edits; 0 once it is deleted.
+    /// The total length of the content of the message's edits. It is 0 once the message is deleted.
     pub edit_bytes: u64,
     /// Time of the last edit; 0 if there was none.
     pub edited_at: Timestamp,
@@ -154,8 +156,8 @@ pub struct MessagePatch {
     pub deleted: Option<ChangeNumber>,
     /// The current reaction of each user.
     pub reactions: BTreeMap<UserId, Reaction>,
-    /// The number of messages that still have content in the thread that this message starts. The
-    /// shard derives this count from the messages, not from the change log.
+    /// The number of replies in the thread that this message starts, counting only those that still
+    /// have content. The shard derives this count from the messages, not from the change log.
     pub replies: u64,
 }
 
@@ -189,7 +191,7 @@ impl MessagePatch {
         body.mentions = mentions.unwrap_or_else(|| std::mem::take(&mut body.mentions));
     }
 
-    /// Returns the numbers of the edits, the deletion and the current reactions.
+    /// Returns the change numbers of the message's edits, its deletion and its current reactions.
     pub fn change_numbers(&self) -> BTreeSet<ChangeNumber> {
         let reactions = self.reactions.values().map(|reaction| reaction.change);
         self.edits.iter().copied().chain(self.deleted).chain(reactions).collect()

@@ -115,12 +115,14 @@ pub enum Command {
     Import {
         /// The message, from its sender's [import device](DeviceId::import).
         message: SendMessage,
-        /// Its original time, which must not precede that of the previous message.
+        /// The time at which the message was originally sent. It must not be earlier than the time
+        /// of the previous message.
         sent_at: Timestamp,
         /// Selects the behavior of version 0.1, and is set in log entries written by that version.
         ///
-        /// If set, an import into a channel stores the sender's rows in the channel's in-memory
-        /// state. Otherwise it stores them in a separate [`ChannelAuthor`] row.
+        /// If set, an import into a channel keeps the sender's rows in the channel's in-memory
+        /// state, as is otherwise done only for owners and admins, instead of in a separate
+        /// [`ChannelAuthor`] row. A sender whose author row already records a post stays there.
         keeps_sender_loaded: bool,
     },
     /// Adds a reaction from another system to the last message, which must be an imported one.
@@ -140,7 +142,8 @@ pub enum Command {
         /// The last message to hide from them.
         up_to: Seq,
     },
-    /// Sets a member's private mark that the conversation is unread. Needs feature level 3.
+    /// Sets or removes a member's "marked as unread" flag on the conversation. The flag is private
+    /// to that member. Needs feature level 3.
     MarkUnread {
         /// The requesting member.
         user: UserId,
@@ -169,7 +172,8 @@ pub enum Command {
         /// The new role.
         role: Role,
     },
-    /// Sets the retention period of a group's messages, or of a direct conversation's future ones.
+    /// Sets the retention period. In a group, it applies to the group's messages. In a direct
+    /// conversation, it applies only to future messages.
     SetRetention {
         /// The requesting user.
         by: UserId,
@@ -185,8 +189,8 @@ pub enum Command {
     /// Erases messages whose retention period has elapsed. Proposed by the shard's leader, not by a
     /// user.
     Expire {
-        /// The last seq to expire, at most [`EXPIRE_MAX`](crate::limits::EXPIRE_MAX) beyond the
-        /// last expired one.
+        /// The last seq to expire. It may be at most [`EXPIRE_MAX`](crate::limits::EXPIRE_MAX)
+        /// higher than the last seq that has already expired.
         up_to: Seq,
         /// The period for all conversations, from the cluster settings.
         cluster_retention: Option<Retention>,
@@ -208,7 +212,8 @@ pub enum Command {
         device: DeviceId,
         /// All messages up to this one are confirmed.
         seq: Seq,
-        /// Whether the messages were read, which implies delivered, or only delivered.
+        /// `true` if the messages were read, which implies that they were delivered. `false` if
+        /// they were only delivered.
         read: bool,
         /// Suppresses the read receipt: other members see the messages as delivered only.
         hidden: bool,
@@ -260,7 +265,7 @@ impl Command {
 pub struct GroupSettings {
     /// What the members may do. Only the backend sets it, and only in a managed group.
     pub permissions: Option<RolePermissions>,
-    /// All tags. Only the backend sets them, and a channel has none.
+    /// The group's complete set of tags. Only the backend sets tags, and a channel has none.
     pub tags: Option<BTreeSet<Tag>>,
     /// The image of the avatar; empty to remove it.
     pub avatar: Option<Vec<u8>>,
@@ -347,6 +352,7 @@ pub struct SendDedupRecord {
     pub at: Timestamp,
     /// The sender order assigned to the message.
     pub order: OrderNumber,
-    /// The unsalted hash of its stored body; `None` once the message has been deleted or has expired.
+    /// The unsalted hash of the message's stored body. `None` once the message has been deleted or
+    /// has expired.
     pub digest: Option<Digest>,
 }

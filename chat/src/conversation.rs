@@ -1,12 +1,14 @@
 //! The conversation state machine: its state, queries on it, and [`apply`], the only way to change
 //! it.
 //!
-//! The state mirrors the stored rows: a head, members, sender states and cursors. Messages are not part
-//! of it. An accepted message is returned in the [`WriteSet`](crate::WriteSet), and whatever a
-//! later command needs to know about it is passed in through [`PrefetchedRows`].
+//! The state mirrors the stored rows: a head (the conversation's metadata), the members, and a
+//! sender state and a cursor per device. Messages are not part of the state. An accepted message is
+//! returned in the [`WriteSet`](crate::WriteSet). Whatever a later command needs to know about that
+//! message is passed in through [`PrefetchedRows`].
 //!
-//! A removed member's sender states and cursors stay, so that a member who rejoins keeps their order and
-//! progress. Once a device's session has ended, its rows are folded into [`MemberHistory`].
+//! When a member is removed, their sender states and cursors are kept. If the member rejoins, their
+//! devices therefore keep their message counters and their delivery and read progress. Once a
+//! device's session has ended, its rows are merged into the user's [`MemberHistory`].
 
 mod admission;
 mod blocks;
@@ -109,8 +111,8 @@ pub struct ConversationHead {
     pub retention_spans: Vec<RetentionSpan>,
     /// All messages up to this seq have expired.
     pub expired: Seq,
-    /// The conversation was deleted: it has no members, and all its messages are due for expiry. The
-    /// head stays, so that the id is not reused.
+    /// Whether the conversation was deleted. A deleted conversation has no members, and all its
+    /// messages are due for expiry. Its head is kept, so that its id is not reused.
     pub deleted: bool,
     /// The end-to-end encryption state; `None` while the conversation is unencrypted.
     pub encryption: Option<EncryptionState>,
@@ -167,8 +169,10 @@ impl ConversationHead {
         self.last_change > ChangeNumber(0) || self.has_threads
     }
 
-    /// Returns whether `by` stands for the application's backend, which manages a group under the
-    /// group's own id. No user can have that id, because users and groups share one namespace.
+    /// Returns whether `by` stands for the application's backend.
+    ///
+    /// When the backend manages a group, it uses the group's own id in place of a user id. No user
+    /// can have that id, because users and groups share one namespace.
     pub fn is_backend(&self, by: &UserId) -> bool {
         matches!(&self.kind, ConversationKind::Group { group, .. } if group.as_str() == by.as_str())
     }
@@ -203,7 +207,8 @@ impl ConversationHead {
         self.history_start(member).max(self.expired.next())
     }
 
-    /// The highest seq that can count as delivered or read. A channel has no receipts.
+    /// Returns the highest seq that a receipt can report as delivered or read. This is 0 for a
+    /// channel, because channels have no receipts.
     fn last_receipt_seq(&self) -> Seq {
         if self.is_channel() { Seq(0) } else { self.last_seq }
     }
@@ -370,7 +375,7 @@ impl Conversation {
         conversation
     }
 
-    /// Returns whether `user` is currently a member; in a channel, an owner or admin.
+    /// Returns whether `user` is currently a member. In a channel, only owners and admins count.
     pub fn is_member(&self, user: &UserId) -> bool {
         self.members.contains_key(user)
     }
@@ -445,7 +450,8 @@ impl Conversation {
         cursors.chain(private).chain(head).fold(0, u64::wrapping_add)
     }
 
-    /// Returns an owned summary of how far all members have received and read.
+    /// Returns the receipt watermarks: an owned summary of how far all members have received and
+    /// read the messages.
     pub fn watermarks(&self) -> ReceiptWatermarks {
         self.progress.watermarks(&self.head)
     }
@@ -805,7 +811,8 @@ fn assert_change(before: &HeadBefore, after: &ConversationHead, applied: &ApplyR
     assert_eq!(writes.erased_message.is_some(), deleted, "only deletions erase");
 }
 
-/// Asserts that the expiry point only advances, and only together with erasing the messages.
+/// Asserts that `head.expired` never decreases, and that it advances only if the same command
+/// erases the expired messages.
 fn assert_expired(before: &HeadBefore, after: &ConversationHead, applied: &ApplyResult) {
     let Some(expired) = &applied.writes.expired else {
         assert_eq!(after.expired, before.expired, "only Expire moves the expiry point");

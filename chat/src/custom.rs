@@ -22,7 +22,7 @@ pub struct CustomData(Arc<str>);
 /// The reason why a text is not valid [`CustomData`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CustomDataError {
-    /// The text is not JSON, or is another kind of value.
+    /// The text is not valid JSON, or is a JSON value other than an object.
     NotAnObject,
     /// Longer than [`CUSTOM_BYTES_MAX`].
     TooLarge,

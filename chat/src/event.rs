@@ -88,15 +88,19 @@ pub enum Event {
     },
 }
 
-/// Describes a member's removal. The watermarks no longer include that member, so a message that
-/// all other members had confirmed now counts as delivered or read.
+/// Describes a member's removal.
+///
+/// The receipt watermarks (the lowest delivered and read positions among the members) no longer
+/// include that member. A message that all other members had confirmed therefore now counts as
+/// delivered or read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberDeparture {
     /// The change that removed the member.
     pub change: Arc<Change>,
     /// The former member.
     pub user: UserId,
-    /// Their delivery position over all devices; at least the seq at which they joined.
+    /// The highest seq delivered to any device of the former member. It is at least the seq at
+    /// which they joined.
     pub delivered: Seq,
     /// Their public read position; at least the seq at which they joined.
     pub read: Seq,
@@ -150,7 +154,8 @@ pub struct WriteSet {
     pub cursor: Option<DeviceId>,
     /// The user whose [`MemberHistory`](crate::MemberHistory) changed.
     pub member_history: Option<UserId>,
-    /// The member who changed something that only they can see, and the new values.
+    /// Set if a member changed state that only they can see, such as their unread mark. Holds that
+    /// member and the new values.
     pub private: Option<(UserId, PrivateChange)>,
 }
 
@@ -171,7 +176,8 @@ pub struct ExpiryWriteSet {
     /// The messages that expire with this command. Their rows and patches are deleted, and the
     /// shard uses this list to evict them from its caches.
     pub removed: Vec<Seq>,
-    /// The hash chain after message `up_to`, from which the remaining messages are verified.
+    /// The value of the hash chain after message `up_to`. Verification of the remaining messages
+    /// starts from this value.
     pub checkpoint: crate::Chain,
     /// Edits of the expired messages, whose text must be dropped with
     /// [`ChangeKind::erase`](crate::ChangeKind::erase).
@@ -263,7 +269,8 @@ impl OutboxOp {
     }
 }
 
-/// The peer or group that a conversation in a user's list is with.
+/// What an entry in a user's conversation list refers to: the other user of a direct conversation,
+/// or a group.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum ListTarget {
     /// The other user of a direct conversation.

@@ -203,8 +203,8 @@ pub fn conversation_events(
     }
 }
 
-/// The fields of an account that user events report. The summaries from before and after a command
-/// are compared to find out which event the command causes.
+/// The fields of a user's account that feed events report. To find out which event a command
+/// causes, the summaries from before and after the command are compared.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserSummary {
     display_name: String,
@@ -224,7 +224,8 @@ impl From<&User> for UserSummary {
     }
 }
 
-/// Returns the event of a command that changed an account from `before` to `after`, if it has one.
+/// Returns the feed event, if any, for a command that changed a user's account from `before` to
+/// `after`.
 pub fn user_event(id: &UserId, before: Option<&UserSummary>, after: &User) -> Option<FeedEvent> {
     let kind = match before {
         None => EventType::UserCreated,

@@ -1,5 +1,5 @@
-//! Defines the installation id, which a client uses to identify its device when it signs in with an
-//! issuer's token.
+//! Defines the installation id. A client uses it to identify its device when it signs in with a
+//! token from an issuer (an external identity provider).
 
 use std::fmt;
 

@@ -99,7 +99,8 @@ pub struct KeyBackupState {
 }
 
 impl KeyBackupState {
-    /// Returns the lowest generation whose entries must be kept for an account in `state`.
+    /// Returns the lowest generation whose entries must be kept, given the `state` of the account.
+    /// For a deleted account this is `u64::MAX`, so that all entries are purged.
     pub fn kept_from(&self, state: AccountState) -> u64 {
         if state == AccountState::Deleted { u64::MAX } else { self.generation }
     }
@@ -112,7 +113,7 @@ impl KeyBackupState {
 /// [`BACKUP_BATCH_BYTES_MAX`](crate::limits::BACKUP_BATCH_BYTES_MAX).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyBackupCommand {
-    /// Creates an empty backup, unless the current one has this key.
+    /// Creates an empty backup, unless the user's current backup already has the key `key_id`.
     Create {
         /// The key of the new backup.
         key_id: BackupKeyId,
@@ -125,7 +126,8 @@ pub enum KeyBackupCommand {
         /// The key of the backup to delete.
         key_id: BackupKeyId,
     },
-    /// Stores and deletes entries of the current backup, all or none.
+    /// Stores and deletes entries of the current backup. Either all of these writes are applied, or
+    /// none.
     Update {
         /// The key of the current backup.
         key_id: BackupKeyId,
@@ -143,7 +145,8 @@ pub enum KeyBackupCommand {
     },
 }
 
-/// An entry that a command writes: its generation, its id, and its data or `None` to delete it.
+/// One write to a backup entry: the entry's generation, its id, and its new data. The data is
+/// `None` if the entry is to be deleted.
 pub type BackupEntryWrite<'a> = (u64, &'a BackupEntryId, Option<&'a [u8]>);
 
 impl KeyBackupCommand {

@@ -56,15 +56,15 @@ pub const CHANNEL_MEMBERS_MAX: usize = 100_000;
 /// costs a few rows.
 pub const CHANNEL_BATCH_MAX: usize = 1000;
 
-/// Maximum number of devices per user. Each adds a cursor and a sender state to every conversation it
-/// takes part in.
+/// Maximum number of devices per user. Each device adds two rows, a cursor and a sender state, to
+/// every conversation it takes part in.
 pub const DEVICES_MAX: usize = 10;
 
 /// A connected device's stored last-seen time is at most this many milliseconds old.
 pub const LAST_SEEN_AGE_MAX_MS: u64 = 10 * 60 * 1000;
 
-/// Number of sign-in addresses stored per user. It is higher than the number of devices that a user
-/// can have.
+/// Maximum number of addresses that a user has signed in from and that are remembered. It is higher
+/// than the number of devices that a user can have.
 pub const KNOWN_ADDRESSES_MAX: usize = 16;
 
 /// Maximum length of a user or group id: that of an OpenID Connect subject (Core 1.0, section 2).
@@ -142,17 +142,18 @@ pub const PASSWORD_HASH_BYTES_MAX: usize = 512;
 /// The highest unread count of one conversation.
 pub const UNREAD_MAX: u64 = 1000;
 
-/// Maximum number of conversations for which a sign-in command lists the new device's starting seq.
+/// Maximum number of conversations for which a sign-in command lists the seq at which the new
+/// device starts.
 ///
-/// Version 0.1 listed all of the user's conversations, and this was the maximum length of that
-/// list.
+/// In version 0.1, the command listed all of the user's conversations, and that list had at most
+/// this many entries.
 pub const START_SEQS_MAX: usize = 11_000;
 
 /// The period over which the limits on unsolicited conversations are counted: one day, in
 /// milliseconds. A conversation is unsolicited if another user added the user to it.
 pub const UNSOLICITED_PERIOD_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Maximum number of groups that other users can add a user to in one period.
+/// Maximum number of groups that other users can add a user to within `UNSOLICITED_PERIOD_MS`.
 ///
 /// A limit is needed because one account can create any number of groups. No real user joins this
 /// many.
@@ -162,16 +163,17 @@ pub const UNSOLICITED_GROUPS_MAX: u64 = 2_500;
 /// add the user to.
 pub const UNSOLICITED_GROUPS_PER_ADDER_MAX: u64 = 1_000;
 
-/// Maximum number of channels that one user can have added to another user's conversation list.
+/// Maximum number of channels in a user's conversation list that were added by any one other user.
 ///
-/// Every request for a conversation list looks up all the channels in it, so this bounds how
-/// expensive one user can make that request for another.
+/// Every request for a conversation list looks up all the channels in it. This limit therefore
+/// bounds how much one user can slow down another user's list requests.
 pub const CHANNELS_PER_ADDER_MAX: usize = 64;
 
-/// Maximum number of direct conversations that other users can start with a user in one period.
+/// Maximum number of direct conversations that other users can start with a user within
+/// `UNSOLICITED_PERIOD_MS`.
 ///
-/// The limit can be high, because an abuser needs a separate account for each conversation. It must
-/// be high, because an account such as a support desk is contacted by many users.
+/// A high limit is safe, because an abuser needs a separate account for each conversation. A high
+/// limit is also necessary, because an account such as a support desk is contacted by many users.
 pub const UNSOLICITED_DIRECT_MAX: u64 = 50_000;
 
 /// Maximum number of users that one user blocks. The whole list is returned in one response.
@@ -180,8 +182,8 @@ pub const BLOCKS_MAX: usize = 1000;
 /// Maximum number of revoked, unexpired invitations per group and inviter. They share one row.
 pub const REVOKED_INVITATIONS_MAX: usize = 1000;
 
-/// Maximum number of one user's reports that no moderator has deleted yet. Each may hold a message
-/// of the maximum size.
+/// Maximum number of open moderation reports that one user has filed. A report is open until a
+/// moderator deletes it. Each report may contain a message of the maximum size.
 pub const OPEN_REPORTS_MAX: usize = 250;
 
 /// Maximum length of the reason for a report: a few paragraphs.
@@ -232,10 +234,11 @@ pub const CHARGE_BYTES_MIN: u64 = 4096;
 pub const ROW_OVERHEAD_BYTES: u64 = 256;
 /// The quota charge for creating a group, besides its memberships and custom data.
 pub const GROUP_OVERHEAD_BYTES: u64 = 4 << 10;
-/// The smallest change of a user's bytes in a conversation that is reported to their shard.
+/// A user's storage usage in a conversation must change by at least this many bytes before it is
+/// reported to the user's shard.
 pub const USAGE_STEP_BYTES_MIN: u64 = 4 << 10;
-/// A change of at least this size in a user's bytes in a conversation is always reported to the
-/// user's shard.
+/// If a user's storage usage in a conversation changes by at least this many bytes, it is always
+/// reported to the user's shard.
 pub const USAGE_STEP_BYTES_MAX: u64 = 1 << 20;
 
 /// Upper bound on all client-chosen data of one message other than a handshake. Frame and log entry
@@ -244,8 +247,8 @@ pub const MESSAGE_BYTES_MAX: usize = 160 * 1024;
 
 /// Maximum number of signed-out devices that a user's [`Cleanup`](crate::Cleanup) lists.
 ///
-/// If more devices are signed out, the cleanup still removes their rows, but it does not first wait
-/// for those devices' in-flight commands.
+/// If more devices are signed out, the oldest are dropped from the list. The cleanup still removes
+/// their rows, but it does not first wait for their in-flight commands.
 pub const ENDED_DEVICES_MAX: usize = 64;
 
 const _: () = assert!(

@@ -62,9 +62,10 @@ pub struct Body {
     pub attachment_uris: Vec<String>,
     /// Descriptions of the assets that the attachment URIs refer to.
     ///
-    /// The proposing node copies them from the asset records and ignores any value from the client,
-    /// so they are not part of [`Body::digest`]. For an end-to-end encrypted message, the sender
-    /// supplies them inside the ciphertext.
+    /// The proposing node copies the descriptions from the asset records, and ignores any value
+    /// from the client. Because they do not come from the client, they are not part of
+    /// [`Body::digest`]. For an end-to-end encrypted message, the sender supplies them inside the
+    /// ciphertext.
     pub attachments: Vec<Attachment>,
     /// The message that this one replies to.
     pub reply_to: Option<Seq>,
@@ -157,7 +158,7 @@ pub struct Message {
     pub sender: UserId,
     /// The sending device.
     pub device: DeviceId,
-    /// Its position among this device's messages in the conversation, starting at 1.
+    /// The message's position among those that its device sent to the conversation, starting at 1.
     pub order: OrderNumber,
     /// The client-chosen id.
     pub message_id: MessageId,

@@ -45,9 +45,11 @@ pub struct Handshake {
     /// `Welcome` uses this to join the MLS group.
     #[serde(with = "serde_bytes")]
     pub group_info: Vec<u8>,
-    /// The last change of the conversation that the handshake's author had seen. If a later change
-    /// removed a member, the author did not know of that, so the removed member may have the new
-    /// keys.
+    /// The number of the last entry in the conversation's change log that the handshake's author
+    /// had seen.
+    ///
+    /// If a later change removed a member, the author did not know of the removal, and may have
+    /// given the new keys to the removed member.
     pub change: ChangeNumber,
 }
 

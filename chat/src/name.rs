@@ -1,8 +1,9 @@
 //! Name claims, which make user and group ids unique regardless of letter case.
 //!
 //! `Maria` and `maria` hash to different slots, so the shard of one spelling cannot tell whether
-//! the other is taken. The shard of the lowercase form therefore decides for all spellings. It
-//! stores a claim, which names the only spelling under which a user or group may be created.
+//! the other is taken. The shard of the lowercase form therefore decides for all spellings. That
+//! shard stores a claim, which records the only spelling under which a user or group may be
+//! created.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,8 +31,8 @@ pub struct NameClaim {
 /// created outside an import, or below feature level 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupOrigin {
-    /// A user chose the id. A group that has yet to be imported may have the same id, so history
-    /// must not be imported into the user's group.
+    /// A user chose the id. History must not be imported into such a group, because the history may
+    /// belong to a different group that has the same id and has not been imported yet.
     User,
     /// The group was created by an import, which supplied the id.
     Import,

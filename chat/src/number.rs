@@ -1,5 +1,8 @@
-//! Newtypes for the counters and timestamps of a conversation. Separate types keep a seq from being
-//! mistaken for a sender order, and none of them converts to a Raft log index.
+//! Newtypes for the counters and timestamps of a conversation.
+//!
+//! Separate types keep a message's position in the conversation (its seq) from being mistaken for
+//! its position among one device's messages (its sender order). None of the types converts to a
+//! Raft log index.
 
 use std::fmt;
 

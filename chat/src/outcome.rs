@@ -14,8 +14,8 @@ pub enum Outcome {
     Duplicate(CommitInfo),
     /// The command was refused and nothing was written.
     Refused(Refusal),
-    /// The command reuses an id or order with different content. Nothing was written, and retrying
-    /// will not help.
+    /// The command reuses an id or an order number, but has different content than the earlier
+    /// command. Nothing was written, and retrying will not help.
     Conflict(Conflict),
 }
 
@@ -31,8 +31,10 @@ pub struct CommitInfo {
     /// For a message: its sender order, which the state machine assigns if the sender gave none.
     /// For a push command: the number of a push notification.
     pub order: OrderNumber,
-    /// For a confirmation: the device's delivery cursor. For a message: the message's seq if the
-    /// conversation has no other member, because it then counts as delivered at once.
+    /// For a confirmation, this is the device's delivery cursor.
+    ///
+    /// For a message, it is the message's seq if the sender is the only member, because the message
+    /// then counts as delivered at once.
     pub delivered: Seq,
     /// Like `delivered`, for the read cursor.
     pub read: Seq,
@@ -46,7 +48,7 @@ pub enum Conflict {
     /// This order number was already used, either by a message with another id, or by one with the
     /// same id but another body.
     OrderUsed,
-    /// This message id was used before, with another body or under another order.
+    /// This message id was already used, by a message with another body or another order number.
     MessageIdUsed,
     /// This change id was used before, for a different operation.
     ChangeIdUsed,
@@ -108,7 +110,8 @@ refusals! {
     NotAMember = "not_a_member",
     /// The conversation does not exist.
     NoSuchConversation = "no_such_conversation",
-    /// The sender order leaves a gap; the device's next order in this conversation is `expected`.
+    /// The message's order number skips one or more numbers. The next order number for this device
+    /// in this conversation is `expected`.
     OutOfOrder { expected: OrderNumber } = "out_of_order",
     /// The predecessor that the send names is not the device's last message in this conversation.
     /// `last` is the [`Fingerprint`](crate::Fingerprint) of the actual last message.
@@ -178,8 +181,8 @@ refusals! {
     AssetNotAccessible = "asset_not_accessible",
     /// An asset can be granted to at most `limit` conversations.
     TooManyGrants { limit: u64 } = "too_many_grants",
-    /// The message relies on a grant older than the conversation's grant epoch. The asset must be granted
-    /// again.
+    /// The message refers to an asset whose grant is older than the conversation's grant epoch. The
+    /// asset must be granted to the conversation again.
     StaleGrant = "stale_grant",
     /// The user's storage quota of `limit` bytes would be exceeded.
     QuotaExceeded { limit: u64 } = "quota_exceeded",
@@ -197,7 +200,8 @@ refusals! {
     InvitationExpired = "invitation_expired",
     /// The invitation was revoked.
     InvitationRevoked = "invitation_revoked",
-    /// At most `limit` unexpired invitations of one inviter to a group can be revoked.
+    /// Too many invitations are revoked. For each inviter and group, at most `limit` invitations
+    /// can be revoked but not yet expired.
     TooManyRevocations { limit: u64 } = "too_many_revocations",
     /// A user blocks at most `limit` others.
     TooManyBlocks { limit: u64 } = "too_many_blocks",

@@ -1,9 +1,12 @@
-//! Data types for push notifications to offline users: registrations, notifications and dead
-//! letters. The user state machine applies the commands.
+//! Data types for push notifications to offline users: registrations, notifications, and dead
+//! letters (notifications that could not be delivered). The user state machine applies the
+//! commands.
 //!
-//! A stored notification identifies the new messages, but contains none of their content. The node
-//! that sends a notification needs the registration's secrets (a webhook's signing key, a private
-//! endpoint URL) in full, so they are part of the replicated state. Rows are encrypted at rest.
+//! A stored notification identifies the new messages, but contains none of their content.
+//!
+//! A registration has secrets, such as a webhook's signing key or a private endpoint URL. The node
+//! that sends a notification needs them in full, so they are part of the replicated state. Rows are
+//! encrypted at rest.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -185,7 +188,8 @@ pub struct PushDisplay {
     pub badge: u64,
 }
 
-/// Identifies the message that a notification shows, and which edit of that message.
+/// An alert is a notification that a phone displays. This struct identifies the message that the
+/// alert shows, and which edit of that message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PushAlert {
     /// The message's conversation.
@@ -276,10 +280,11 @@ pub enum PushCommand {
     },
     /// Marks notifications as delivered.
     MarkPushed {
-        /// The value of `done` when the first of these notifications was sent.
+        /// The value that the registration's `done` had when the first of these notifications was
+        /// sent.
         after: u64,
-        /// The new value of `done`. It equals `after` if no new notification was sent, but only
-        /// corrections to the alerts or badge that the phone shows.
+        /// The new value of the registration's `done`. It equals `after` if no new notification was
+        /// sent, and only the alerts or badge on the phone were corrected.
         up_to: u64,
         /// Replaces the registration's `display`. Needs feature level 2.
         display: Option<PushDisplay>,

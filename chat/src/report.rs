@@ -33,7 +33,8 @@ pub struct Report {
     pub sender: UserId,
     /// The message's text, including edits.
     pub text: String,
-    /// The message is encrypted, so `text` is only what the reporter claims.
+    /// Whether the message is encrypted. If so, the server cannot verify `text`, which is only what
+    /// the reporter claims the message said.
     pub unverified: bool,
     /// The file name of each attachment, or the attachment's URI if it has no file name.
     pub attachments: Vec<String>,
@@ -48,8 +49,8 @@ pub struct ReportContext {
     pub sender_name: String,
     /// The URIs of the attachments.
     pub attachment_uris: Vec<String>,
-    /// The attachments that are uploaded files. The report [holds](crate::Asset::holds) each of
-    /// them, which keeps it from being deleted.
+    /// The attachments that are uploaded files. The report [holds](crate::Asset::holds) each file,
+    /// which keeps the file from being deleted.
     pub files: Vec<Attachment>,
     /// The application's data, including edits.
     pub custom: Option<CustomData>,
@@ -78,8 +79,8 @@ pub enum ReportCommand {
 /// reports. If the report is accepted, this function updates both, and the caller stores the
 /// report.
 ///
-/// The outcome's `order` is the report's number. A second report of a message by the same user is a
-/// duplicate while the first one is open.
+/// The outcome's `order` is the report's number. If a user reports the same message again while
+/// their first report is still open, the outcome is a duplicate.
 pub fn create_report(
     last: &mut u64,
     open: &mut OpenReports,

@@ -1,5 +1,5 @@
 //! Defines the parts of a stored message that are needed to decide whether a change to that message
-//! is accepted.
+//! (an edit, deletion, reaction or pin) is accepted.
 //!
 //! A change is a few bytes, while its target message may be hundreds of KiB. To avoid reading the
 //! whole message, a caller may prefetch only the parts that

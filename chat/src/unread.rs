@@ -18,7 +18,8 @@ use crate::sha256::Sha256;
 pub const UNREAD_BLOCK_SEQS: u64 = 32;
 
 const HASH_BYTES: usize = 6;
-/// An item starts with the offset of its seq in the block, and the number of its mentions.
+/// The size of the header of an item, which is one message's record in a block. The header holds
+/// the offset of the message's seq in the block, and the number of its mentions.
 const ITEM_HEADER_BYTES: usize = 2;
 /// This bit of an item's mention count is set if the message mentions all members. `@all` therefore
 /// takes no extra space, however many members there are.
@@ -32,7 +33,7 @@ const _: () =
 pub struct Unread {
     /// At most [`UNREAD_MAX`](crate::limits::UNREAD_MAX).
     pub count: u64,
-    /// The count stopped at a limit, so there may be more.
+    /// Whether counting stopped at a limit. If so, there may be more unread messages than `count`.
     pub is_capped: bool,
     /// The user has [marked](crate::Member::marked_unread) the conversation as unread.
     #[serde(default)]

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::limits::UNREADABLE_RANGES_MAX;
 use crate::number::Seq;
 
-/// A set of seqs, as at most [`UNREADABLE_RANGES_MAX`] ascending, inclusive ranges with gaps between
-/// them.
+/// A set of seqs, stored as inclusive ranges in ascending order. The ranges neither overlap nor
+/// touch, and there are at most [`UNREADABLE_RANGES_MAX`] of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnreadableRanges(Vec<(Seq, Seq)>);
 

@@ -1,6 +1,9 @@
 //! The user state machine: an account, its devices and their sessions, its conversation list and
-//! its push registrations. Credentials never arrive in plaintext: a password arrives as its slow
-//! hash and a refresh token as its digest.
+//! its push registrations.
+//!
+//! Credentials never arrive in plaintext: a password arrives as its slow hash and a refresh token
+//! as its digest. A user may also sign in with a token from an *issuer*, which is an external
+//! identity provider.
 
 mod block_list;
 mod cleanup;
@@ -113,8 +116,7 @@ pub struct User {
     pub avatar: Option<Digest>,
     /// The application's own data about the user.
     pub custom: Option<CustomData>,
-    /// The newest `name` claim that was applied to this account, out of those in the issuer's
-    /// tokens.
+    /// The most recent `name` claim from an issuer's token that has been applied to this account.
     pub issuer_name: Option<IssuerName>,
     /// The devices that were most recently evicted because the user reached the device limit, with
     /// the time of each eviction.
@@ -128,8 +130,8 @@ pub struct User {
     /// An issuer's token from before this time can no longer open a session, so a signed-out device
     /// cannot sign in again with its old token.
     pub signed_out_at: Timestamp,
-    /// For the issuer's tokens that do not state when they were issued: the time at which each was
-    /// first presented.
+    /// The time at which each undated token was first presented. An undated token is an issuer's
+    /// token that does not state when it was issued.
     pub undated_tokens: UndatedTokens,
     /// The last recorded activity of each device. Stored apart from the device rows, which are too
     /// large to rewrite on every update.
@@ -158,12 +160,13 @@ pub struct Device {
     pub created_at: Timestamp,
     /// The digest of the currently valid refresh token.
     pub refresh_digest: Digest,
-    /// The device's starting point in each conversation whose list entry was live when the session
-    /// was opened: the conversation's last seq at that time.
+    /// The seq after which this device starts to receive messages, for each conversation. This is
+    /// the conversation's last seq when the session was opened.
     ///
-    /// The device is sent only the messages after this seq. To get older messages, it requests
-    /// pages of the history. If the conversation could not be read when the session was opened, the
-    /// value is [`Self::START_AT_SIGN_IN`] or [`Self::START_AT_UNDELIVERED`].
+    /// The map covers the conversations whose entry in the conversation list was live (not dormant)
+    /// at that time. To get older messages, the device requests pages of the history. If a
+    /// conversation could not be read when the session was opened, its value is
+    /// [`Self::START_AT_SIGN_IN`] or [`Self::START_AT_UNDELIVERED`].
     pub start_seqs: BTreeMap<ConversationId, Seq>,
     /// Determines where the device starts in the conversations that are not in `start_seqs`; see
     /// [`Self::start_seq`].
@@ -177,12 +180,14 @@ pub struct Device {
     /// empty if it has none.
     #[serde(with = "serde_bytes")]
     pub key_package: Vec<u8>,
-    /// The value that [`User::signed_out_at`] had when an issuer's token opened this session; 0 if
-    /// it was not set or no such token was used.
+    /// Issuer tokens that were issued up to this time are revoked for this device.
     ///
-    /// A device that signs in with an issuer's token has the same id in every session, so the id
-    /// cannot tell the tokens of an earlier session from current ones. Tokens issued up to this
-    /// time stay revoked.
+    /// This is the value that [`User::signed_out_at`] had when an issuer's token opened this
+    /// session. It is 0 if that value was not set, or if no such token was used.
+    ///
+    /// A device that signs in with an issuer's token has the same id in every session. The id
+    /// therefore cannot tell the tokens of an earlier session from current ones, so this time is
+    /// used instead.
     pub tokens_revoked_at: Timestamp,
 }
 
@@ -246,8 +251,8 @@ pub enum UserCommand {
         /// The fields to set.
         update: AccountUpdate,
     },
-    /// Creates an empty, suspended account that belongs to the application. It replaces an account
-    /// that was lost in a repair.
+    /// Creates an empty, suspended account that belongs to the application. This is used to replace
+    /// an account that was lost when the cluster's data was repaired.
     CreateSuspended,
     /// Opens a session without a password, at the request of the application or an operator.
     MintSession {
@@ -312,14 +317,15 @@ pub enum UserCommand {
         /// The device to sign out.
         device: DeviceId,
     },
-    /// Adds a conversation to the list. Sent from the outbox of the conversation's shard.
+    /// Adds a conversation to the user's conversation list. Sent from the outbox of the
+    /// conversation's shard.
     AddToList {
         /// The conversation to add.
         conversation: ConversationId,
         /// The peer or group that the conversation is with.
         to: ListTarget,
-        /// The change that added the user to the conversation; 0 if there was none or it is
-        /// unknown.
+        /// The number of the conversation's change that added the user as a member. It is 0 if
+        /// there was no such change, or if the number is unknown.
         joined: ChangeNumber,
         /// Whether to count the addition in [`ListHead::unsolicited`]. See `adder` for an
         /// exception.
@@ -351,11 +357,15 @@ pub enum UserCommand {
     WakeEntry {
         /// The conversation.
         conversation: ConversationId,
-        /// Identifies the change, so that a repetition of this command has no effect.
+        /// Identifies the conversation's change that caused this command, so that repeating the
+        /// command has no effect.
         wake: WakeId,
     },
-    /// Discards an entry's summary and its record of when the user joined. Used for a deleted user,
-    /// and when either the conversation or the list has been rolled back to an earlier state.
+    /// Discards the summary in a conversation list entry, and the entry's record of when the user
+    /// joined.
+    ///
+    /// This is used for a deleted user, and when either the conversation or the list has been
+    /// rolled back to an earlier state.
     DiscardSummary {
         /// The conversation.
         conversation: ConversationId,
@@ -364,8 +374,9 @@ pub enum UserCommand {
     RemoveFromList {
         /// The conversation to remove.
         conversation: ConversationId,
-        /// A change number at which the user was known not to be a member. If a later change added
-        /// the user again, the entry is kept. 0 removes the entry unconditionally.
+        /// A change number of the conversation at which the user was known not to be a member. If a
+        /// later change added the user again, the list entry is kept. 0 removes the entry
+        /// unconditionally.
         left: ChangeNumber,
     },
     /// Sets which messages of a listed conversation notify the user.
@@ -374,8 +385,8 @@ pub enum UserCommand {
         conversation: ConversationId,
         /// The new level. [`NotificationLevel::Mentions`] needs feature level 3.
         level: NotificationLevel,
-        /// The conversation's last seq. If the new level notifies of more messages than the old
-        /// one, only messages after this seq cause notifications.
+        /// The conversation's last seq. If the new level allows more notifications than the old
+        /// one, they are sent only for messages after this seq.
         last_seq: Seq,
     },
     /// Pins or archives a conversation on the user's list, or undoes that.
@@ -393,8 +404,8 @@ pub enum UserCommand {
         /// The conversation.
         conversation: ConversationId,
     },
-    /// Lowers the positions that the user's devices and push registrations have in a conversation
-    /// to `last_seq`. Used after the conversation has lost its latest messages in a repair.
+    /// Moves the user's devices and push registrations back to `last_seq` in one conversation, if
+    /// they are ahead of it. Used after the conversation has lost its latest messages in a repair.
     Rewind {
         /// The conversation.
         conversation: ConversationId,
@@ -477,7 +488,7 @@ pub enum UserCommand {
     FinishCleanup {
         /// [`Cleanup::requested`] at the start of the pass.
         requested: u64,
-        /// The pass handled all devices whose sessions had ended by this time.
+        /// The cleanup pass handled all devices whose sessions had ended by this time.
         ended_up_to: Timestamp,
     },
     /// Applies a command to one of the user's push registrations.
@@ -522,8 +533,8 @@ pub struct UserWriteSet {
     pub avatar: bool,
     /// The devices whose rows changed.
     pub devices: BTreeSet<DeviceId>,
-    /// The conversation whose list entry changed. Not set if the only change is to the entry's
-    /// `notified` seq (its push mark).
+    /// The conversation whose list entry changed. This is not set if only the entry's `notified`
+    /// seq changed, which records how far push notifications cover the conversation.
     pub list_entry: Option<ConversationId>,
     /// Whether [`User::cleanup`] changed, which is stored in the account row.
     pub cleanup: bool,
@@ -596,8 +607,11 @@ pub enum UserEvent {
     /// The user has deleted a conversation's history for themselves, or has set or cleared its
     /// unread mark. This event is published by the conversation's shard, not by the user's shard.
     PrivateChange(ConversationId, crate::PrivateChange),
-    /// A device may be missing messages or changes of a conversation. Published when a new summary
-    /// shows that a device is behind, or when a dormant entry is woken.
+    /// A device may be missing messages or changes of a conversation.
+    ///
+    /// This event is published when a new summary in the conversation's list entry shows that a
+    /// device is behind. It is also published when a dormant list entry is woken because its
+    /// conversation changed.
     BacklogListed {
         /// The conversation.
         conversation: ConversationId,
@@ -620,7 +634,9 @@ impl UserCommand {
         matches!(self, Self::Create { .. } | Self::Provision { .. } | Self::CreateSuspended)
     }
 
-    /// Returns the conversations whose entries must be in [`User::conversations`], if they exist.
+    /// Returns the conversations whose list entries the caller must load into
+    /// [`User::conversations`] before it applies this command. Entries that do not exist are
+    /// skipped.
     pub fn list_entries_to_prefetch(&self) -> BTreeSet<ConversationId> {
         match self {
             Self::AddToList { conversation, .. }
@@ -846,7 +862,8 @@ fn open_password_session(
     id: DeviceId,
     device: Device,
 ) -> UserApplyResult {
-    // The password may have changed since the proposer verified it, because verification is slow.
+    // Check that the password is still the one that the proposer verified. Verification is slow, so
+    // the password may have changed in the meantime.
     if password_hash != user.password_hash {
         return refused(Refusal::NotAllowed);
     }
@@ -908,8 +925,9 @@ fn change_password(
 
 fn sign_out(user: &mut User, at: Timestamp, password_hash: Option<&str>) -> UserApplyResult {
     if let Some(hash) = password_hash {
-        // Hashes are salted, so an identical hash means that this command is a retry. A retry must
-        // not end the sessions opened since the first attempt.
+        // Hashes are salted, so even the same password gets a different hash each time. An
+        // identical hash therefore means that this command is a retry. A retry must not end the
+        // sessions opened since the first attempt.
         if user.password_hash == hash {
             return outcome_only(Outcome::Duplicate(CommitInfo { at, ..CommitInfo::default() }));
         }

@@ -13,8 +13,8 @@ use crate::outcome::{CommitInfo, Outcome, Refusal};
 /// The slot that stores all webhooks. The leader of this slot's shard delivers the events to the
 /// webhooks' endpoints.
 pub const WEBHOOK_SLOT: u16 = 0;
-/// Maximum number of webhooks. It is low because, for each webhook, a single node reads the whole
-/// event feed.
+/// Maximum number of webhooks. It is low because a single node delivers to all webhooks, and reads
+/// the whole event feed once for each.
 pub const WEBHOOKS_MAX: usize = 16;
 
 /// The webhooks of a cluster, by their random ids.

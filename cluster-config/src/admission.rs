@@ -167,7 +167,8 @@ pub struct AdmissionState {
     /// The nodes' certificate status and any CA rotation. Boxed to keep `Command` small.
     #[serde(skip_serializing_if = "TrustState::is_empty")]
     pub trust: Box<TrustState>,
-    /// Encrypts the backups of every node. Set when the cluster is bootstrapped or restored.
+    /// The key that encrypts the backups of every node. It is set when the cluster is bootstrapped
+    /// or restored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_key: Option<BackupKey>,
 }

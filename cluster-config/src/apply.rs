@@ -288,8 +288,8 @@ fn add_token_key(config: &mut ClusterConfig, key: &TokenKey) -> Result<Option<Ev
     if let Some(existing) = config.keys.iter().find(|existing| existing.id == key.id) {
         return if existing == key { Ok(None) } else { Err(Refusal::KeyExists(key.id)) };
     }
-    // Key ids must increase. The code below can evict an old key, and the id of that key must never
-    // be reused.
+    // Require key ids to increase, so that no id is ever reused, not even the id of an old key that
+    // the code below has evicted.
     check_bound(config.keys.last().is_none_or(|newest| key.id > newest.id), "token_key id")?;
     if config.keys.len() == TOKEN_KEYS_MAX {
         let oldest_retired = config.keys.iter().position(|existing| existing.retired);

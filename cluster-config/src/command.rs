@@ -202,8 +202,9 @@ pub enum Command {
     },
     /// Reports the sizes of shards. It is proposed by the node that leads those shards.
     ///
-    /// The command is not audited. Its outcome is [`Outcome::Unchanged`], unless it changes a
-    /// shard's planned size, which is the size that the planner assumes.
+    /// The command is not audited. The planner does not use each reported size, but a planned size
+    /// that follows the reports in coarse steps. Unless the command changes a shard's planned size,
+    /// its outcome is [`Outcome::Unchanged`].
     ReportSizes(Vec<SizeReport>),
     /// Removes a leaving or lost node that is not a voter of any group.
     RemoveNode {

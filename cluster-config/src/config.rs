@@ -140,8 +140,8 @@ pub struct ClusterConfig {
     pub epoch: u64,
     /// The number of times that the cluster was restored from a backup, recovered or repaired.
     ///
-    /// Each of these can lose recent messages, so clients must not trust positions from an earlier
-    /// history epoch.
+    /// Each of these can lose recent messages. So a client must not trust a position in a
+    /// conversation that it learnt in an earlier history epoch.
     #[serde(default, skip_serializing_if = "is_none")]
     pub history_epoch: u64,
     /// The feature level, if it was raised beyond the first; see [`level`](Self::level).
@@ -160,11 +160,11 @@ pub struct ClusterConfig {
     /// The desired number of voters per shard, given enough nodes.
     #[serde(default = "three", skip_serializing_if = "is_three")]
     pub replication: u32,
-    /// The cluster size, in nodes, for which the initial number of shards was chosen at bootstrap.
-    /// It is at least three.
+    /// The number of nodes for which the initial number of shards was chosen at bootstrap. It is at
+    /// least three.
     ///
-    /// Shards are split in order to spread them over more nodes only once the cluster has grown
-    /// beyond this size.
+    /// Until the cluster has more nodes than this, no shard is split for the purpose of spreading
+    /// the data over more nodes.
     #[serde(default = "three", skip_serializing_if = "is_three")]
     pub bootstrap_nodes: u32,
     /// The highest id of any admitted or removed node. It is recorded so that ids are never reused.
@@ -284,10 +284,12 @@ impl ClusterConfig {
 
     /// Returns the voters that answer reads of a shard, with the preferred leader first.
     ///
-    /// Voters that a move is about to remove come last. If the voters that stay are a majority, the
-    /// departing ones are left out entirely, because every quorum then still includes a node that
-    /// answers reads. For a group that an unfinished split is creating, this returns the nodes of
-    /// the parent shard.
+    /// During a move, some voters stay and others are about to be removed. If those that stay are a
+    /// majority, only they are returned, because every quorum then includes one of them. Otherwise
+    /// the departing voters are returned too, at the end of the list.
+    ///
+    /// For a group that an unfinished split is creating, this returns the nodes of the parent
+    /// shard.
     pub fn serving_replicas(&self, group: GroupId) -> Vec<NodeId> {
         let group = self.pending_split_into(group).map_or(group, |(parent, _)| parent);
         let voters = self.replicas(group);

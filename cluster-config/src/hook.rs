@@ -25,8 +25,8 @@ pub struct BeforeSendHook {
 impl BeforeSendHook {
     /// Maximum length of the URL.
     pub const URL_BYTES_MAX: usize = 1024;
-    /// The allowed timeouts. Even after the longest one, there is time to commit the message before
-    /// the client gives up on its request.
+    /// The range of timeouts that the hook may have. Even the longest leaves time to commit the
+    /// message before the client gives up on its request.
     pub const TIMEOUTS_MS: RangeInclusive<u64> = 1..=5000;
 }
 

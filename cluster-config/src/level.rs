@@ -27,12 +27,15 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// The level of a cluster that was never upgraded.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
-    /// Adds claims on push addresses, the origin of a group, the deletion of a direct conversation,
-    /// and the peer request that discards uploads.
+    /// Level 2 adds claims that give each push address to one user, a record of who chose a group's
+    /// id, the deletion of a direct conversation, and the peer request that discards uploads.
     pub const SECOND: FeatureLevel = FeatureLevel(2);
-    /// Adds partial snapshots (which contain only the key ranges that a replica lacks), the
-    /// directory of connections, the feature level in each log entry, and the waking of list
-    /// entries.
+    /// Level 3 adds:
+    ///
+    /// * partial snapshots, which contain only the key ranges that a replica lacks
+    /// * the directory of connections
+    /// * the feature level in each log entry
+    /// * the operation by which a conversation wakes its entries in its members' conversation lists
     pub const THIRD: FeatureLevel = FeatureLevel(3);
     /// The lowest level that this build supports.
     pub const MIN: FeatureLevel = FeatureLevel(1);

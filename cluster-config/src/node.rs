@@ -33,8 +33,8 @@ pub struct Node {
     /// The disk space for replicas that the node last reported.
     #[serde(default, skip_serializing_if = "Capacity::is_available")]
     pub capacity: Capacity,
-    /// A group whose move to this node was recently abandoned. While this is set, the planner
-    /// assigns no new replicas to the node.
+    /// Set if a move of a replica to this node was recently abandoned; it names the replica's
+    /// group. While it is set, the planner assigns no new replicas to the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_move: Option<GroupId>,
 }

@@ -56,8 +56,8 @@ fn slot_range(index: u32, shards: u32) -> std::ops::Range<u16> {
     boundary(index)..boundary(index + 1)
 }
 
-/// Keeps the leader first and rotates the followers. This also balances over the nodes the second
-/// place in the list, which is the next preference for leader.
+/// Keeps the leader first and rotates the followers. The second node in the list is the next choice
+/// for leader, and the rotation spreads that role over the nodes too.
 fn rotate_followers(mut replicas: Vec<NodeId>, by: u32) -> Vec<NodeId> {
     if replicas.len() > 2 {
         let shift = by as usize / replicas.len() % (replicas.len() - 1);

@@ -39,8 +39,9 @@ use voters::{NodeLoads, SMALL_SHARD_LOAD};
 const COMMANDS_MAX: usize = 32;
 /// The precision with which the planner compares the widths of shards (their numbers of slots).
 ///
-/// A width is rounded to a multiple of the average width divided by this number. Shards that differ
-/// by one slot then count as equal, so no replica moves just to even out a single slot.
+/// The average width is divided into this many steps, and each shard's width is rounded to a whole
+/// number of steps. Shards that differ by one slot then count as equal, so no replica moves just to
+/// even out a single slot.
 const WIDTH_STEPS: u128 = 32;
 
 /// Concurrency limits for the planner.
@@ -99,7 +100,7 @@ pub fn plan(config: &ClusterConfig, limits: PlanLimits) -> Vec<Command> {
     commands
 }
 
-/// Like [`plan`], but treats shards without a reachable quorum as frozen.
+/// Like [`plan`], but does not move shards that have no reachable quorum. It treats them as frozen.
 ///
 /// Moves of such shards cannot finish. They would count against the limit on concurrent moves, and
 /// so block the moves that repair other shards.

@@ -98,7 +98,8 @@ pub enum Refusal {
         /// The current epoch.
         epoch: u64,
     },
-    /// The number of voters is even, which tolerates no more failures than one voter fewer.
+    /// The number of voters is even. That is refused because one voter fewer would tolerate just as
+    /// many failures.
     #[error("the number of voters must be odd")]
     EvenVoters,
     /// A node in this state cannot become a voter.

@@ -1,8 +1,8 @@
 //! Repairs shards that have permanently lost their quorum, while the metadata group still works.
 //!
-//! One command removes the lost nodes and makes one node the only voter of each lost shard. The
-//! planner does not change that shard's voters (the shard is pinned) until the node has restarted
-//! the shard and the references between shards have been repaired. See
+//! One command removes the lost nodes and makes one node the only voter of each lost shard. That
+//! node then restarts the shard, and the references between shards are repaired. Until both are
+//! done, the shard is *pinned*: the planner does not change its voters. See
 //! `docs/decisions/0081-repair-in-place.md`.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The longest configurable lifetime of an access token.
 pub const ACCESS_TOKEN_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// The smallest size at which shards may be set to split.
+/// The lowest split size that the setting `shard_split_bytes` accepts, apart from zero, which turns
+/// splits off.
 pub const SHARD_SPLIT_BYTES_MIN: u64 = 64 << 10;
 /// The longest cluster-wide retention period in seconds: ten years.
 const RETENTION_SECONDS_MAX: u64 = 3660 * 86_400;

@@ -14,8 +14,8 @@ use crate::{ClusterConfig, Event, GroupId, Settings};
 /// A planned size is updated once the reported size differs from it by more than the fraction
 /// `1 / TOLERANCE_DIVISOR`.
 ///
-/// The planner tolerates an imbalance of the same fraction between nodes. So the difference between
-/// planned and reported sizes cannot make it move a replica back.
+/// The planner tolerates an imbalance of the same fraction between nodes. So the inaccuracy of the
+/// planned sizes is too small to make the planner reverse an earlier move of a replica.
 pub(crate) const TOLERANCE_DIVISOR: u64 = 10;
 /// A shard counts as small up to a size of `shard_split_bytes` divided by this number. If
 /// `shard_split_bytes` is set higher than its default, the default is used in this calculation.

@@ -103,9 +103,9 @@ proptest! {
                 *used.entry(zone).or_default() += 1;
             }
             let fullest = used.values().copied().max().unwrap_or(0);
-            // Check that the replicas are spread over zones. No node may have been passed over if
-            // its zone would have been a better choice than the zone with the most replicas of this
-            // shard.
+            // Check that the replicas are spread over zones. Take any node that has no replica of
+            // this shard. Its zone may have at most one replica fewer than the zone with the most;
+            // otherwise that node would have been a better choice.
             for (id, node) in eligible.iter().filter(|(id, _)| !shard.replicas.contains(id)) {
                 let in_zone = node.zone.as_ref().map_or(0, |zone| *used.get(zone).unwrap_or(&0));
                 prop_assert!(fullest <= in_zone + 1, "{id} was passed over for a fuller zone");

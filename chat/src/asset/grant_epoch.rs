@@ -1,9 +1,12 @@
-//! Fencing tokens that make it safe to revoke an asset grant.
+//! Grant epochs: fencing tokens that make it safe to revoke a conversation's access to an asset
+//! (its grant).
 //!
 //! Sharing an asset takes two writes: first the grant in the asset's log, then the message that
 //! refers to the asset in the conversation's log. Any amount of time can pass between the two, so a
-//! grant that looks unused may belong to a message that is still on its way. Before a grant is
-//! revoked, the conversation's grant epoch is therefore raised. From that log entry on, the
+//! grant that looks unused may belong to a message that is still on its way.
+//!
+//! To fence off such a message, each conversation has a counter, its grant epoch, which is recorded
+//! in each grant. The counter is raised before a grant is revoked. From that log entry on, the
 //! conversation refuses messages that rely on a grant of an older epoch.
 //!
 //! The grant epoch is stored separately from the conversation's state, because assets can be

@@ -18,7 +18,8 @@ pub struct StorageUsage {
     pub bytes: u64,
     /// Number of assets.
     pub assets: u64,
-    /// Bytes charged for messages, changes and groups, as last reported by their conversations.
+    /// The bytes charged for the user's messages, changes (such as edits) and groups. This is the
+    /// sum of the latest usage report from each conversation.
     pub message_bytes: u64,
     /// Bytes charged for the entries of the key backup.
     pub key_backup_bytes: u64,
@@ -54,8 +55,8 @@ pub enum StorageCommand {
     Release,
 }
 
-/// Applies one quota command. `charge` is the record of the asset concerned. Both it and `usage`
-/// are updated in place.
+/// Applies one quota command, and updates `usage` and `charge` in place. `charge` is the charge
+/// record of the asset that the command is about.
 pub fn apply_storage(
     usage: &mut StorageUsage,
     charge: &mut Option<AssetCharge>,

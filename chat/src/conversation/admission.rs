@@ -85,9 +85,9 @@ impl Conversation {
         if self.head.deleted {
             return Err(Refusal::NoSuchConversation);
         }
-        // The record that an invitation was revoked is dropped once the invitation expires. An
-        // expired invitation must therefore be refused here, or a revoked one could become usable
-        // again. The proposer has also checked the expiry, but earlier and by its own clock.
+        // Refuse an expired invitation. The record of a revocation is dropped once the invitation
+        // expires, so without this check a revoked invitation could become usable again. The
+        // proposer has also checked the expiry, but earlier and by its own clock.
         if invitation.expires_at <= at {
             return Err(Refusal::InvitationExpired);
         }

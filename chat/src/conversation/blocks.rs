@@ -34,7 +34,7 @@ impl Blocks {
     }
 }
 
-/// Refuses `user` if the other user of a direct conversation has blocked them.
+/// Returns a refusal if this is a direct conversation and the other user has blocked `user`.
 pub(super) fn check_not_blocked(
     conversation: &Conversation,
     user: &UserId,

@@ -130,7 +130,8 @@ pub(super) fn repeated_deletion(
     Outcome::Duplicate(CommitInfo { seq, at, change, ..CommitInfo::default() })
 }
 
-/// The digest of an edit's text. `None` for other changes, and once the message's salt is erased.
+/// Returns the salted digest of an edit's text. Returns `None` if `op` is not an edit, or if the
+/// message's salt has been erased.
 fn text_digest(op: &MessageOp, prefetched: &PrefetchedRows) -> Result<Option<Digest>, TargetPart> {
     let MessageOp::Edit(edit) = op else { return Ok(None) };
     Ok(prefetched.header()?.salt.map(|salt| Digest::from_edit(edit, &salt)))
@@ -212,8 +213,8 @@ fn check_op(
             Err(Refusal::TooManyEdits { limit: EDITS_MAX as u64 })
         }
         MessageOp::Edit(_) => conversation.authorize(by, Permission::Edit),
-        // A user who may delete any message is allowed without a look at who sent this one. Because
-        // the sender is not read, a moderator can delete a message even if its row is damaged.
+        // If the user may delete any message, allow the deletion without reading who sent the
+        // message. This lets a moderator delete a message even if its row is damaged.
         MessageOp::Delete if conversation.authorize(by, delete_any).is_ok() => Ok(()),
         MessageOp::Delete if prefetched.header()?.sender == *by => {
             conversation.authorize(by, Permission::Delete)

@@ -37,10 +37,12 @@ pub struct ChannelHead {
     /// The number of members, including owners and admins. In a deleted channel, the number of
     /// member rows that are yet to be deleted.
     pub member_count: u64,
-    /// Starts at [`Self::FIRST_EPOCH`], and advances whenever users join or leave. It orders
-    /// invitations and list updates, as the change number does in a group.
+    /// A counter that starts at [`Self::FIRST_EPOCH`] and advances whenever users join or leave.
+    ///
+    /// It orders invitations and updates to users' conversation lists. Other groups use the change
+    /// number for that purpose.
     pub membership_epoch: ChangeNumber,
-    /// Who may post, unless the channel is managed. It never changes.
+    /// Who may post. This value never changes, and does not apply to a managed channel.
     pub posting: Posting,
 }
 
@@ -160,7 +162,7 @@ fn channel_head(head: &mut ConversationHead) -> &mut ChannelHead {
     head.channel.as_mut().expect("the caller has checked that this is a channel")
 }
 
-/// Adds the prefetched members to a channel, for the duration of one command.
+/// Adds the prefetched members to the channel's in-memory state, for the duration of one command.
 pub(super) fn load_members(conversation: &mut Conversation, prefetched: &PrefetchedRows) {
     if !conversation.head.deleted {
         let members = prefetched.channel_members.iter();
@@ -184,8 +186,8 @@ pub(super) fn with_members<T>(
     result
 }
 
-/// Takes the ordinary members out of a channel after a command, and lists the member rows that the
-/// command changed.
+/// Removes the ordinary members from the channel's in-memory state after a command, and lists the
+/// member rows that the command changed.
 pub(super) fn unload_members(
     conversation: &mut Conversation,
     prefetched: &PrefetchedRows,
@@ -346,8 +348,8 @@ pub(super) fn purge_members(
     applied
 }
 
-/// Applies a confirmation to a channel. If `is_read`, it advances the member's read marker. A
-/// confirmation of delivery alone stores nothing.
+/// Applies a device's delivery or read confirmation to a channel. If `is_read` is true, advances
+/// the member's read marker. A confirmation of delivery alone stores nothing.
 pub(super) fn confirm(
     head: &ConversationHead,
     user: &UserId,

@@ -1,16 +1,17 @@
 //! Keeps the rows of a channel's authors outside its loaded state, so that a command costs the same
 //! with ten authors or 100,000 (decision 0098).
 //!
-//! A user's storage usage, sender states and history are always stored together: either all in the
-//! [`Conversation`], or all in one [`ChannelAuthor`] row. So if the conversation has a user's
-//! usage, it has the rest of that user's data too.
+//! A user's data consists of their storage usage, sender states and member history. These are
+//! always stored together: either all in the [`Conversation`], or all in one [`ChannelAuthor`] row.
+//! So if the conversation has a user's usage, it has the rest of that user's data too.
 //!
 //! A user's data moves from the author row into the conversation when the user acts as an owner or
 //! admin and has not posted before. The author row then has only an outdated copy of the usage,
 //! which [`Conversation::load_usage`] ignores.
 //!
-//! The caller prefetches the rows that a command may change. [`LoadedAuthors`] adds them to the
-//! conversation, so that the rules for groups apply unchanged, and removes them again afterwards.
+//! The caller prefetches the author rows that a command may change. [`LoadedAuthors`] adds these
+//! rows to the conversation, so that the rules for groups apply unchanged. It removes them again
+//! after the command.
 
 use std::collections::{BTreeMap, BTreeSet};
 

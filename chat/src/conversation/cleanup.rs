@@ -57,20 +57,21 @@ pub enum CleanupCommand {
     /// Removes a user from a channel, even if the channel then has no owner. Issued when the user
     /// was deleted, or has blocked the user who added them.
     LeaveChannel {
-        /// The deleted user.
+        /// The user to remove.
         user: UserId,
     },
-    /// Deletes member rows of a deleted channel, and removes it from those users' lists.
+    /// Deletes some member rows of a deleted channel, and removes the channel from those users'
+    /// conversation lists.
     PurgeMembers {
         /// At most [`CHANNEL_BATCH_MAX`](crate::limits::CHANNEL_BATCH_MAX) former members.
         members: BTreeSet<UserId>,
     },
-    /// Deletes the [`Cursor`] and [`SenderState`] rows of a device without a session, after merging
-    /// their positions and message count into its user's [`MemberHistory`].
+    /// Deletes the [`Cursor`] and [`SenderState`] rows of a device that has no session. Their
+    /// positions and message count are first merged into the user's [`MemberHistory`].
     ///
     /// The command is refused ([`Refusal::NotAllowed`]) if the stored rows differ from `cursor` and
-    /// `sender_state`. Otherwise a delayed command could remove what a later session with the same
-    /// device id has written.
+    /// `sender_state`. Without this check, a delayed command could remove what a later session with
+    /// the same device id has written.
     RemoveDevice {
         /// The device's user.
         user: UserId,
@@ -100,7 +101,7 @@ impl CleanupCommand {
     }
 }
 
-/// The per-user state of a conversation that does not belong to any of the user's current devices.
+/// What a conversation stores about a user, apart from the rows of the user's current devices.
 ///
 /// It mainly holds the merged cursors and message counts of the user's ended (signed-out) devices.
 /// It is kept after the user has left the conversation.
@@ -112,7 +113,8 @@ pub struct MemberHistory {
     pub sent: u64,
     /// An upper bound on the seqs of the messages that the ended devices sent.
     pub sent_up_to: Seq,
-    /// The user was deleted, which closes the conversation. Only set in a direct conversation.
+    /// Whether the user was deleted. The deletion closes the conversation. This is only set in a
+    /// direct conversation.
     pub user_deleted: bool,
     /// The messages that the user marked as read but could not decrypt, on any device.
     pub unreadable: UserUnreadable,

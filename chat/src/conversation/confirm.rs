@@ -1,13 +1,15 @@
-//! Applies delivery and read confirmations to a device's cursor.
+//! Applies delivery and read confirmations to a device's cursor, which records how far the device
+//! has received and read a conversation.
 //!
 //! A cursor is cumulative and only moves forward, so it takes one small row however many messages
-//! it covers. It tracks messages and changes separately.
+//! it covers. It has separate positions for messages and for changes, such as edits and reactions.
 //!
 //! A hidden read advances the read position that the user's own devices see, but not the public
 //! one. Other members see such messages as delivered only.
 //!
-//! A confirmation from a background connection counts as delivery for other members, but does not
-//! advance the foreground position, which decides about push notifications.
+//! A confirmation from a background connection, such as that of a hidden tab, counts as delivery
+//! for other members. It does not advance the cursor's foreground position, so the messages may
+//! still cause a push notification.
 //!
 //! A channel has no cursors, only a read marker for each member.
 

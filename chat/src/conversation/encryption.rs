@@ -1,9 +1,10 @@
-//! Epoch bookkeeping for end-to-end encrypted conversations. The state machine never sees keys or
-//! plaintext; it only orders handshakes and checks epochs.
+//! Tracks the epoch (the version of the keys) of an end-to-end encrypted conversation. The state
+//! machine never sees keys or plaintext; it only orders handshakes and checks epochs.
 //!
-//! A conversation is unencrypted until its first handshake and encrypted permanently afterwards. A
-//! handshake is a compare-and-set on the epoch: it is accepted only if it was created in the
-//! current epoch, so exactly one of two concurrent handshakes wins.
+//! A handshake is a message that starts a new epoch. A conversation is unencrypted until its first
+//! handshake and encrypted permanently afterwards. A handshake is a compare-and-set on the epoch:
+//! it is accepted only if it was created in the current epoch, so exactly one of two concurrent
+//! handshakes wins.
 //!
 //! A removed member still has the keys of all epochs so far. After a removal, messages of those
 //! epochs are therefore refused. Messages are accepted again only after a new handshake from an
@@ -79,8 +80,10 @@ pub(super) fn check_body(
     }
 }
 
-/// Returns whether a body has plaintext content. URIs of the cluster's own assets are allowed:
-/// clients encrypt the bytes, but the cluster needs the ids for access control.
+/// Returns whether a body has plaintext content.
+///
+/// URIs of the cluster's own assets do not count as plaintext. Clients encrypt an asset's bytes,
+/// but the cluster needs the asset's id for access control.
 fn has_plaintext(body: &Body) -> bool {
     let Body { text, client_timestamp: _, attachment, attachment_uris, .. } = body;
     let Body { reply_to, thread, mentions, encrypted: _, .. } = body;
@@ -144,8 +147,10 @@ fn check_first_handshake(conversation: &Conversation, sender: &UserId) -> Result
     }
 }
 
-/// Returns the last change that may have been a removal. Unencrypted conversations do not track
-/// removals, so in a group this is the last change of any kind.
+/// Returns the number of the last change that may have removed a member.
+///
+/// An unencrypted conversation does not track which changes were removals. For a group, this
+/// function therefore returns the last change of any kind.
 fn last_possible_removal(head: &ConversationHead) -> ChangeNumber {
     match head.kind {
         ConversationKind::Group { .. } => head.last_change,

@@ -64,8 +64,8 @@ pub(super) fn import(
 /// Records an imported reaction to the last message, with the earliest time that the change log
 /// allows.
 ///
-/// Like any other reaction, it is recorded as a change, because export and erasure find a user's
-/// reactions in the change log.
+/// An imported reaction goes into the change log like any other reaction. Exporting or erasing a
+/// user's data relies on that log to find the user's reactions.
 pub(super) fn import_reaction(
     conversation: &mut Conversation,
     id: ConversationId,

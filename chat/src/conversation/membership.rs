@@ -1,8 +1,9 @@
 //! Applies group commands: creation, membership, roles and renaming.
 //!
-//! These commands do not consume a seq. Changes to a group go into the change log, and their
-//! position in the Raft log determines who may send and see which messages. A change that is
-//! already in effect is accepted without being recorded, so retries are harmless.
+//! These commands do not consume a message sequence number (seq). They are recorded in the
+//! conversation's change log instead. Their position in the Raft log determines who may send and
+//! see which messages. A change that is already in effect is accepted without being recorded, so
+//! retries are harmless.
 //!
 //! For the commands that work differently in a channel, this module checks the permission and then
 //! calls [`channel`] to do the rest.
@@ -202,8 +203,8 @@ fn admit_to_group(
     let joined_change = change.number;
     let member = Member { joined_at, joined_change, passive, ..Member::initial(Role::Member) };
     conversation.members.extend(new.iter().map(|user| (user.clone(), member)));
-    // The group may have no owner here, because the backend may add members to a group that
-    // everyone has left.
+    // Promote a member if the group has no owner. This happens when the backend adds members to a
+    // group that everyone had left.
     promote_successor(conversation, Role::Member);
     conversation.progress.members_changed(&conversation.members);
     assert!(conversation.members.len() <= MEMBERS_MAX && outbox.len() == new.len());
@@ -267,8 +268,10 @@ pub(super) fn remove_member(
     ApplyResult { event: Some(Event::MemberLeft(Box::new(departure))), ..applied }
 }
 
-/// Deletes a group. It records no change, because nobody is left to read one. The members of a
-/// channel lose their list entries later, in [`channel::purge_members`].
+/// Deletes a group. The deletion is not recorded in the change log, because no member is left to
+/// read it.
+///
+/// A channel is removed from its members' conversation lists later, in [`channel::purge_members`].
 pub(super) fn delete_group(
     conversation: &mut Conversation,
     id: ConversationId,
@@ -396,8 +399,9 @@ pub(super) fn set_role(
         return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     }
     let would_have_owner = role == Role::Owner || owners > usize::from(member.role == Role::Owner);
-    // A managed group never has an owner, and every other group needs one. So if a channel's owner
-    // was deleted, the channel must get a new owner before anyone can be made an admin.
+    // Refuse if the new role would give a managed group an owner, or leave any other group without
+    // one. For example, if a channel's owner was deleted, the channel must get a new owner before
+    // anyone can be made an admin.
     let needs_owner = !conversation.head.is_managed();
     if would_have_owner != needs_owner {
         return refused(Refusal::NotAllowed);

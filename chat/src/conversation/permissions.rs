@@ -15,7 +15,8 @@ use crate::id::UserId;
 use crate::message::Body;
 use crate::outcome::Refusal;
 
-/// One kind of action in a conversation. Its number is its bit in stored [`Permissions`].
+/// One kind of action in a conversation. A variant's discriminant is the index of its bit in the
+/// stored [`Permissions`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
     /// Send messages.
@@ -48,9 +49,11 @@ pub enum Permission {
     Encrypt = 13,
     /// Delete the group.
     Destroy = 14,
-    /// Set roles, and remove admins and owners. In a managed group only the backend may.
+    /// Set roles, and remove admins and owners. In a managed group, only the backend has this
+    /// permission.
     SetRoles = 30,
-    /// Learn who the other members are. Everybody may, except the ordinary members of a channel.
+    /// Learn who the other members are. Every member has this permission, except the ordinary
+    /// members of a channel.
     ListMembers = 31,
 }
 
@@ -141,9 +144,11 @@ impl Permissions {
 
     /// Returns the permissions required to send `body`.
     ///
-    /// Only the first handshake needs a permission. Later ones need none, because even a device
-    /// that only reads must be able to join an encrypted group and to change its keys. An encrypted
-    /// edit or reaction looks like any other encrypted message, and so needs `post`.
+    /// Among encryption handshakes, only the first one needs a permission. Later handshakes need
+    /// none, because even a device that only reads must be able to join an encrypted group and to
+    /// change its keys.
+    ///
+    /// An encrypted edit or reaction looks like any other encrypted message, and so needs `post`.
     pub fn to_send(body: &Body) -> Self {
         let content = match body.handshake() {
             Some(_) if body.starts_encryption() => Permission::Encrypt.into(),
@@ -201,8 +206,8 @@ impl ConversationHead {
         self.managed.is_some()
     }
 
-    /// Returns whether this group is omitted from its members' conversation lists, because nobody
-    /// has written in it yet.
+    /// Returns whether this group is omitted from its members' conversation lists. A managed group
+    /// is omitted until its first message.
     pub fn is_unlisted(&self) -> bool {
         self.is_managed() && self.last_seq.0 == 0
     }

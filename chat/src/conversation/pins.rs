@@ -15,8 +15,8 @@ use crate::number::{Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::ConversationId;
 
-/// Pins or unpins message `seq`. The caller has checked that `by` may do so. If the message is in that state
-/// already, the outcome is a duplicate.
+/// Pins or unpins message `seq`. The caller has checked that `by` may do so. If the message is
+/// already pinned or unpinned as requested, the outcome is a duplicate.
 pub(super) fn set(
     conversation: &mut Conversation,
     id: ConversationId,

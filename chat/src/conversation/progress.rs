@@ -1,13 +1,14 @@
 //! Aggregates delivery and read progress, from which receipts are computed.
 //!
-//! It tracks each user's furthest position over their devices, and the watermark: the lowest such
-//! position among the members. For the receipts of a message, the watermark excludes the sender.
+//! A user's position is the furthest seq that any of their devices has confirmed. The watermark is
+//! the lowest position among the members. For the receipts of a message, the watermark excludes the
+//! sender.
 //!
 //! This state is derived from members and cursors and maintained incrementally. Each watermark
 //! tracks the two members who are furthest behind. A confirmation can change the watermark only if
-//! it comes from one of these two. That member is then replaced by the next member who is at the
-//! same position. In whatever order the members confirm one message, all their confirmations
-//! together therefore cost only a few scans of the member list.
+//! it comes from one of these two. When one of them advances, another member who is still at the
+//! old position takes their place in the pair. All the confirmations of one message together
+//! therefore cost only a few scans of the member list, in whatever order they arrive.
 //!
 //! A member counts as having confirmed everything sent before they joined, whether or not they can
 //! see it. A message's status therefore never regresses when a user joins.
@@ -54,8 +55,8 @@ impl UserProgress {
     }
 }
 
-/// The minimum delivery and read positions over all members, with any one member optionally
-/// excluded. Small enough to be included in events.
+/// The lowest delivered and read positions among the members. They can also be queried with any one
+/// member excluded. This struct is small enough to be included in events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceiptWatermarks {
     pub(super) delivered: LowestTwo,
@@ -132,8 +133,8 @@ impl ReceiptWatermarks {
     }
 }
 
-/// The two members who are furthest behind, which suffices to compute the minimum with any one
-/// member excluded.
+/// The two members who are furthest behind. Two are enough to compute the lowest position with any
+/// one member excluded: if that member is `lowest`, the answer is `second`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LowestTwo {
     /// The lowest position, and the member at that position. If several members are at that
@@ -176,13 +177,14 @@ impl LowestTwo {
         Self::from_positions(members.iter().map(|(user, member)| (position(user, member), user)))
     }
 
-    /// Updates the pair after one of its two members has advanced.
+    /// Updates `lowest` and `second` after one of these two members has advanced, if possible
+    /// without a full scan.
     ///
-    /// Members are ordered by position and then by id, and every member outside the pair sorts
-    /// after the old `second`. This function looks for the first member who has a higher id than
-    /// `second` and is at its old position. That member must be the lowest outside the pair, and so
-    /// is the only candidate to enter it. If there is no such member, this falls back to a full
-    /// scan.
+    /// Members are ordered by position and then by id, so every member outside the pair sorts after
+    /// the old `second`. This function looks for the first member who has a higher id than `second`
+    /// and is at the position that `second` had. That member must be the lowest outside the pair,
+    /// and so is the only candidate to enter the pair. If there is no such member, the function
+    /// falls back to a full scan.
     fn update(
         &mut self,
         members: &BTreeMap<UserId, Member>,
@@ -207,7 +209,8 @@ pub(super) struct Progress {
     users: BTreeMap<UserId, UserProgress>,
     delivered: LowestTwo,
     read: LowestTwo,
-    /// The public unreadable ranges of every user who has any, including former members.
+    /// For each user, the messages that they have publicly confirmed as unreadable (they could not
+    /// decrypt them). Includes former members, and omits users without such messages.
     unreadable_by_user: BTreeMap<UserId, UnreadableRanges>,
     /// The public unreadable ranges of the current members only. Every [`ReceiptWatermarks`] shares
     /// this map.
@@ -303,8 +306,8 @@ impl Progress {
     }
 }
 
-/// Returns a function that gives a member's position for the watermark: the selected field of their
-/// progress, but at least the seq at which they joined.
+/// Returns a function that computes a member's position for the watermark. The position is the
+/// selected field of the member's progress, or the seq at which they joined if that is higher.
 fn effective_position(
     users: &BTreeMap<UserId, UserProgress>,
     position: fn(&UserProgress) -> Seq,

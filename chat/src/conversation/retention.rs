@@ -5,11 +5,13 @@
 //! Expired messages are erased for all members, even if some devices never received them. All that
 //! remains is the data needed to answer a retry, and one checkpoint of the hash chain.
 //!
-//! In a direct conversation neither user may erase the other's history, so a message keeps the
-//! retention period that applied when it was sent. The expired messages therefore need not be a
-//! prefix of the history. Instead, the head lists [`RetentionSpan`]s, whose messages the leader
-//! removes with ordinary deletions. The cluster-wide retention period applies to every message, so
-//! it always expires a prefix.
+//! In a direct conversation, neither user may erase the other's history by shortening the retention
+//! period. Each message therefore keeps the period that applied when it was sent. As a result, a
+//! newer message can expire before an older one, and the expired messages need not be a prefix of
+//! the history. The conversation's head lists a range of messages for each period
+//! ([`RetentionSpan`]s), and the leader removes those messages with ordinary deletions.
+//!
+//! The cluster-wide retention period applies to every message, so it always expires a prefix.
 
 use std::sync::Arc;
 
@@ -47,12 +49,14 @@ impl Retention {
 /// Maximum number of spans, which keeps the head small.
 const SPANS_MAX: usize = 64;
 
-/// Consecutive messages that were sent with one retention period and are yet to expire.
+/// A range of consecutive messages that were sent under the same retention period and have not
+/// expired yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetentionSpan {
     /// The exclusive lower bound; it advances as messages are deleted.
     pub after: Seq,
-    /// The inclusive upper bound; `None` while the period is in force.
+    /// The last seq of the span (inclusive). `None` while the span's retention period still applies
+    /// to new messages.
     pub up_to: Option<Seq>,
     /// The period.
     pub retention: Retention,

@@ -1,24 +1,26 @@
-//! Applies sends: each message gets the next seq exactly once, in the sender's order.
+//! Applies sends: each message gets the next seq exactly once, in the sender's order. Each device
+//! counts its own messages; that count is a message's order number.
 //!
 //! The order of the checks must not change, because replicas of every version must reach the same
 //! outcome:
 //!
 //! 1. A retry gets its original seq, even if the sender has since been removed. A refusal would
 //!    wrongly promise that nothing was written.
-//! 2. A non-member is refused, without learning whether a direct conversation exists. So is a user
-//!    whom the receiver has blocked.
-//!    A direct conversation with a deleted user refuses both sides, and a member needs the
-//!    [permissions](Permissions::to_send) for the message.
-//! 3. A reused sender order is a conflict, and one that leaves a gap is refused as out of order.
+//! 2. A non-member is refused, without learning whether a direct conversation exists. A user whom
+//!    the receiver has blocked is also refused. If one user of a direct conversation was deleted,
+//!    both users are refused. A member needs the [permissions](Permissions::to_send) for the
+//!    message.
+//! 3. A reused order number is a conflict. An order number that leaves a gap is refused as out of
+//!    order.
 //! 4. A reused message id is a conflict.
-//! 5. A message that refers to a message that does not exist is refused.
-//!    The sender need not be able to see it: only its seq is stored, which reveals nothing.
+//! 5. A reply or thread reference to a message that does not exist is refused. The sender need not
+//!    be able to see the referenced message: only its seq is stored, which reveals nothing.
 //! 6. An unencrypted conversation refuses encrypted messages. An encrypted one refuses plaintext
 //!    and stale epochs (see the `encryption` module).
 //! 7. A message that relies on an asset grant older than the conversation's grant epoch is refused,
 //!    because the asset may have been deleted.
-//! 8. A send that names a predecessor is refused unless that is its device's last message. This
-//!    fences out a delayed attempt once the device has stored anything else.
+//! 8. A send that names a predecessor is refused unless the predecessor is the device's last stored
+//!    message. A delayed attempt is thus refused once the device has stored any other message.
 //!
 //! Mentions of users who are not members at that point are dropped from the stored message.
 
@@ -58,8 +60,10 @@ pub(super) fn send(
     }
 }
 
-/// Returns the original commit info if the command is a retry: same device, message id and body,
-/// and no conflicting order. An erased body cannot be compared, so any body matches it.
+/// Returns the original commit info if the command is a retry of a stored message.
+///
+/// A retry has the same device, message id and body, and either the same order number or none. If
+/// the stored body has been erased, it cannot be compared, so any body matches it.
 fn find_duplicate(
     conversation: Option<&Conversation>,
     command: &SendMessage,
@@ -67,9 +71,9 @@ fn find_duplicate(
 ) -> Option<CommitInfo> {
     let prior = prefetched.prior_send?;
     // Mentions of non-members were dropped when the first attempt was stored, so a true retry may
-    // mention more users than the stored message does. Such an extra mention makes the bodies
-    // differ only if the mentioned user is known to have been a member when the first attempt was
-    // stored.
+    // mention more users than the stored message does. Drop these extra mentions before comparing
+    // the bodies. Keep an extra mention only if the user is known to have been a member at the
+    // first attempt, because that attempt would have stored it.
     let mut body = command.body.clone();
     body.mentions.retain(|user| {
         let member = conversation.and_then(|it| it.members.get(user));
@@ -95,8 +99,8 @@ fn check_send(
     if !planted::bug(planted::Bug::MembershipNotChecked) {
         conversation.check_member(&command.sender).map_err(Outcome::Refused)?;
     }
-    // The backend can send a system message to a managed group even if it has forbidden the members
-    // to post.
+    // In a managed group, a system message needs no permission. The backend can thus send one even
+    // if it has forbidden the members to post.
     let is_notice = command.body.system && conversation.head.is_managed();
     if conversation.is_member(&command.sender)
         && !is_notice
@@ -243,11 +247,12 @@ pub(super) fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Convers
     conversation
 }
 
-/// Returns the outbox operations that add the conversation to both users' lists, or to one list for
-/// a conversation with oneself.
+/// Returns the outbox operations that add a direct conversation to the conversation lists of both
+/// users. A conversation with oneself is added to only one list.
 ///
-/// Pass an `adder` that identifies the user `one` if adding the conversation to the list of `other`
-/// must count against the limit of `other`. Otherwise pass `None`.
+/// A user's list limits how many conversations other users may add to it. If the new entry in the
+/// list of `other` must count against that limit, pass an `adder` that identifies `one`. Otherwise
+/// pass `None`.
 pub(super) fn add_to_list_ops(
     conversation: ConversationId,
     one: &UserId,
@@ -312,7 +317,7 @@ pub(super) fn accept(
     }
     let members = activate_sender(conversation, &message);
     advance_sender_state(conversation, &message);
-    // Without other members, the message counts as delivered and read immediately.
+    // If the sender is the only member, the message counts as delivered and read immediately.
     let is_alone = conversation.members.len() == 1;
     let reached = if is_alone { conversation.head.last_receipt_seq() } else { Seq(0) };
     let seq = message.seq;

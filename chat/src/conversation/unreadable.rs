@@ -4,9 +4,9 @@
 //! These messages are exceptions to the member's read position. They count as delivered and do not
 //! count as unread, but they are never reported as read.
 //!
-//! The ranges are kept per member, because the sender's own ranges must be left out when a
-//! message's status is computed. Other members see a range only once the member's public read
-//! position has passed it.
+//! They are stored as ranges of seqs, separately for each member. The separation is needed because
+//! a message's status must ignore the ranges of its own sender. Other members see a range only once
+//! the member's public read position has passed it.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ pub struct UserUnreadable {
     /// The unreadable messages after the public read position. They come from hidden reads, which
     /// send no read receipt.
     ///
-    /// They are stored apart from `public`, so that merging ranges cannot reveal them to other
-    /// members.
+    /// These ranges are stored apart from `public`, so that they are never merged with a public
+    /// range and thereby revealed to other members.
     pub hidden: UnreadableRanges,
 }
 
@@ -57,11 +57,11 @@ pub(super) fn by_member(
     users.iter().filter_map(entry).collect()
 }
 
-/// Records the ranges, `confirmed`, that a confirmation up to `seq` reports as unreadable. Returns
-/// whether the user's ranges changed.
+/// Records the messages that `user` could not decrypt. `confirmed` holds their ranges, as reported
+/// by a confirmation up to `seq`. Returns whether the user's stored ranges changed.
 ///
-/// Call this before the confirmation advances the user's progress. Messages that the user has read
-/// already stay read, and an unencrypted conversation has no unreadable messages.
+/// Call this before the confirmation advances the user's progress, because messages that the user
+/// had already read must stay read. Nothing is recorded in an unencrypted conversation.
 pub(super) fn record(
     conversation: &mut Conversation,
     user: &UserId,

@@ -4,10 +4,10 @@
 //! The count is exact. It is reported to the user's shard through the outbox, but only once it has
 //! changed by at least [`USAGE_STEP_BYTES_MIN`], so most messages cause no report.
 //!
-//! Sending a message does not write an extra row for the count either. The count is saved in the
-//! sending device's [`SenderState`](super::SenderState), which a send rewrites anyway. Every other
-//! command saves the count in the user's usage row. The count can therefore have several stored
-//! copies, and the newest is used when the conversation is loaded.
+//! A send saves the count in the sending device's [`SenderState`](super::SenderState). It rewrites
+//! that row anyway, so the count costs no extra write. Every other command saves the count in the
+//! user's usage row. The count can therefore have several stored copies, and the newest is used
+//! when the conversation is loaded.
 
 use serde::{Deserialize, Serialize};
 
@@ -77,7 +77,7 @@ impl Conversation {
 /// and adds the resulting rows and reports to `applied`.
 ///
 /// `payer` is charged for new members, bans and custom data. When a user joins by invitation, that
-/// user is the payer, not the inviter. Otherwise the invitee could use up the inviter's quota by
+/// user is the payer. If the inviter paid instead, the invitee could use up the inviter's quota by
 /// joining and leaving repeatedly.
 pub(super) fn update_usage(
     conversation: &mut Conversation,

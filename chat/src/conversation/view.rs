@@ -2,9 +2,9 @@
 //! rows of all members.
 //!
 //! A [`ReceiptSummary`] is a pure function of the members and their cursors, so sending a message
-//! does not change it. A large group stores the summary in a separate row, and each member's
-//! progress in the member's row, so that a [`ConversationView`] costs a few point reads (decision
-//! 0043).
+//! does not change it. A large group stores the summary in a separate row. It also stores each
+//! member's progress in that member's row. Reading a [`ConversationView`] therefore takes only a
+//! few point reads (decision 0043).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use super::{ChannelMember, Conversation, ConversationHead, Member, UnreadableByM
 use crate::id::UserId;
 use crate::number::Seq;
 
-/// Conversations with up to this many members store no summary. Their rows are few enough to scan,
-/// and a confirmation writes only its cursor.
+/// The largest conversation, in members, that stores no `ReceiptSummary`. Such a conversation has
+/// few enough rows to scan, and a confirmation in it writes only the device's cursor.
 pub const MEMBERS_WITHOUT_SUMMARY_MAX: usize = 16;
 
 /// A histogram of the members' positions: pairs of a seq and the number of members at that seq, in
@@ -40,8 +40,9 @@ impl SeqHistogram {
 /// How far the members of a conversation have received and read it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceiptSummary {
-    /// A histogram of the seq after which each member may see messages. For one member, that is the
-    /// last seq when they joined, or 0 if the whole history is visible.
+    /// A histogram of where each member's visible history starts. A member's value is the seq after
+    /// which they may see messages: the last seq when they joined, or 0 if the whole history is
+    /// visible.
     pub visible_after: SeqHistogram,
     /// A histogram of the members' delivered positions. A position below the member's value in
     /// `visible_after` is raised to that value.
@@ -170,8 +171,8 @@ impl ConversationView {
         progress.map(|it| it.at_least(self.head.imported)).unwrap_or_default()
     }
 
-    /// Returns the seq after which messages count as new for `user`: the user may see them, and was
-    /// a member when they were sent. Returns `None` for a non-member.
+    /// Returns the seq after which messages count as new for `user`, or `None` for a non-member. A
+    /// message counts as new if the user may see it and was a member when it was sent.
     pub fn news_after(&self, user: &UserId) -> Option<Seq> {
         let (member, _) = self.members.get(user)?;
         let known = member.joined_at.max(member.cleared.unwrap_or_default());

@@ -6,12 +6,14 @@ use crate::limits::BLOCKS_MAX;
 use crate::number::Timestamp;
 use crate::outcome::Refusal;
 
-/// Maximum number of entries. Proposers check [`BLOCKS_MAX`] before proposing a block. The extra
-/// capacity is for concurrent blocks, and for the entries of blocks that were lifted.
+/// Maximum number of entries in a block list. It is higher than [`BLOCKS_MAX`], which proposers
+/// check before proposing a block.
+///
+/// The extra capacity is for concurrent blocks, and for the entries of blocks that were lifted.
 const ENTRIES_MAX: usize = 2 * BLOCKS_MAX;
 
-/// An entry of a user's block list. It is a copy of this user's flag in the
-/// [`Blocks`](crate::Blocks) that are stored with the direct conversation.
+/// An entry of a user's block list. It is only a copy of the blocker's flag in the
+/// [`Blocks`](crate::Blocks) row, which is stored with the two users' direct conversation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockListEntry {
     /// `false` if the block was lifted. The entry is kept in that case, so that a delayed, older

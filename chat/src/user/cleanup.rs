@@ -20,8 +20,8 @@ pub struct Cleanup {
     /// The devices whose sessions have ended, but which may still have rows in the user's
     /// conversations. Each maps to the time at which its session ended.
     pub ended: BTreeMap<DeviceId, Timestamp>,
-    /// How many times a pass of the cleanup worker has been requested, because the user was deleted
-    /// or a key backup was discarded.
+    /// The number of times that a cleanup pass has been requested. A pass is requested when the
+    /// user is deleted or a key backup is discarded.
     pub requested: u64,
     /// The value that `requested` had when the last completed pass started.
     pub finished: u64,
@@ -60,8 +60,8 @@ pub(super) fn delete(user: &mut User, at: Timestamp, erase: bool) -> UserApplyRe
     let ended: BTreeSet<DeviceId> = std::mem::take(&mut user.devices).into_keys().collect();
     let push = push::remove_all(user);
     user.state = AccountState::Deleted;
-    // The counter is incremented, not reset, so that a pass that started earlier cannot mark this
-    // request as finished.
+    // Request a cleanup pass. Increment the counter instead of resetting it, so that a pass that
+    // started earlier cannot mark this request as finished.
     user.cleanup.requested += 1;
     user.cleanup.erase = erase;
     user.cleanup.ended.clear();

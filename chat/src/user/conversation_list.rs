@@ -1,11 +1,13 @@
 //! Maintains a user's conversation list. `docs/design/inbox.md` explains it by following one list
 //! through a day.
 //!
-//! An entry is *live* or *dormant*. A request looks up each live entry's conversation in that
-//! conversation's shard, so sending a message need not write anything to the list. Once a list has
-//! many live entries, the idle ones are given an [`EntrySummary`] and become dormant, and requests
-//! use the summary instead. The next change of such a conversation *wakes* the entry, which makes
-//! it live again.
+//! The list has one entry per conversation, and an entry is *live* or *dormant*. For a live entry,
+//! a request for the list reads the conversation's state from that conversation's shard. Sending a
+//! message therefore need not write anything to the list.
+//!
+//! Once a list has many live entries, the idle ones become dormant: each stores an
+//! [`EntrySummary`], which requests use instead of reading the conversation. The next change of
+//! such a conversation *wakes* the entry, which makes it live again.
 //!
 //! The list has no size limit, so it is never loaded whole. The caller prefetches the entries that
 //! a command [names](super::UserCommand::list_entries_to_prefetch) into [`User::conversations`].
@@ -30,12 +32,12 @@ use crate::unread::{Unread, UserHash};
 /// The size of [`ListHead::frequent_adders`].
 const FREQUENT_ADDERS_MAX: usize = 8;
 
-/// Counts the changes of one user's list.
+/// The version of one user's conversation list: a counter of the list's changes.
 ///
-/// The counter stays at 0 until the list gets its first command of a kind that Synod 0.1 did not
-/// have. Replicas may differ in how much of the log they applied while running Synod 0.1, which had
-/// no counter. Because those old commands do not start the counter, the replicas still agree on its
-/// value.
+/// Synod 0.1 had no such counter, and replicas may differ in how much of the log they applied while
+/// running that version. If commands that existed in 0.1 started the counter, the replicas would
+/// disagree on its value. The counter therefore stays at 0 until the list gets its first command of
+/// a newer kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ListVersion(pub u64);
 
@@ -48,16 +50,18 @@ pub struct WakeId(pub u64);
 pub struct ListHead {
     /// The list's current version. It advances when the list changes or a device signs in.
     pub version: ListVersion,
-    /// The total of the unread counts in the entries' summaries. Each entry contributes what its
-    /// [notification level counts](NotificationLevel::counted).
+    /// The total of the unread counts in the entries' summaries. How much an entry contributes
+    /// depends on what its [notification level counts](NotificationLevel::counted).
     pub unread: UnreadTotal,
-    /// The devices that had confirmed at least one change in some conversation when that
-    /// conversation's summary was stored.
+    /// The devices that are known to confirm changes, such as edits and reactions.
+    ///
+    /// A device is added when a conversation's summary is stored, if it has confirmed at least one
+    /// change in that conversation.
     pub confirms_changes: BTreeSet<DeviceId>,
     /// How many conversations other users have recently added to this list.
     pub unsolicited: UnsolicitedCount,
-    /// For the users who added the most of the groups counted in `unsolicited`, how many groups
-    /// each of them added.
+    /// How many of the groups counted in `unsolicited` each user added, for the users who added the
+    /// most.
     ///
     /// To stay small, the map has at most eight counters. When a ninth adder appears, every counter
     /// is decremented, as in the Misra-Gries algorithm. A count can therefore be too low by up to a
@@ -175,7 +179,8 @@ pub struct ConversationListEntry {
     pub to: ListTarget,
     /// When the entry was added.
     pub at: Timestamp,
-    /// The change that added the user to the conversation; 0 if there was none or it is unknown.
+    /// The number of the conversation's change that added the user as a member. It is 0 if there
+    /// was no such change, or if the number is unknown.
     pub joined: ChangeNumber,
     /// For a group or a channel: the other user who added this user to it, if that is known.
     #[serde(default)]
@@ -195,13 +200,14 @@ pub struct ConversationListEntry {
     /// A summary of the conversation from when the entry last became dormant. A channel's entry
     /// never becomes dormant.
     pub summary: Option<EntrySummary>,
-    /// The group's tags when the summary was made. Each tag has its own index.
+    /// The group's tags when the summary was made. The list keeps a separate index of its entries
+    /// for each tag.
     #[serde(default)]
     pub tags: BTreeSet<Tag>,
     /// Whether the conversation has changed since the summary was made.
     ///
-    /// The outdated summary is kept, because it determines the starting point of the devices that
-    /// have signed in since it was made.
+    /// The outdated summary is kept. A device that signed in after the summary was made derives its
+    /// starting point from it: the seq after which the device receives messages.
     #[serde(default)]
     pub is_woken: bool,
     /// Identifies the last change of the conversation that woke the entry, so that a repeated wake
@@ -210,12 +216,12 @@ pub struct ConversationListEntry {
     pub last_wake: WakeId,
     /// The devices that had not confirmed all messages and changes when the summary was made.
     pub behind: BTreeSet<DeviceId>,
-    /// The starting point of each current device that signed in before the entry last changed. The
+    /// The starting point of each current device that signed in before this entry last changed. The
     /// key is the device's [`Device::list_version`].
     ///
     /// A device receives the messages after its starting point. The starting point is derived from
-    /// the summary that the entry had when the device signed in. A change of the entry may replace
-    /// that summary, so each change first saves the starting points here.
+    /// the summary that the entry had when the device signed in. An update of the entry may replace
+    /// that summary, so each update first saves the starting points here.
     pub device_starts: BTreeMap<ListVersion, Seq>,
     /// Messages up to this seq need no further notification on any push registration.
     pub notified: Seq,
@@ -323,8 +329,10 @@ pub fn last_activity(last_at: Timestamp, has_just_joined: bool, added_at: Timest
     if has_just_joined { last_at.max(added_at) } else { last_at }
 }
 
-/// A subset of a list's entries, sorted by [their last activity](ConversationListEntry::last_activity).
-/// Its number is part of a storage key.
+/// An index over a user's conversation list: a subset of the entries, sorted by [their last
+/// activity](ConversationListEntry::last_activity).
+///
+/// A variant's number is part of a storage key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListIndex {
     /// The [live](ConversationListEntry::is_live) entries. The other indexes are based on the
@@ -342,8 +350,8 @@ pub enum ListIndex {
     Undelivered = 5,
     /// Those that may still need a push notification.
     Unnotified = 6,
-    /// Those that are end-to-end encrypted, which a new device must join. This is the only index that
-    /// has [unlisted](EntrySummary::is_unlisted) entries.
+    /// The entries of end-to-end encrypted conversations, which a new device must join. This is the
+    /// only index that has [unlisted](EntrySummary::is_unlisted) entries.
     Encrypted = 7,
 }
 
@@ -377,15 +385,15 @@ pub struct EntrySummary {
     pub last_at: Timestamp,
     /// The seq of the last message.
     pub last_seq: Seq,
-    /// The highest seq that any of the user's devices has received; `last_seq` if all later
-    /// messages are the user's own.
+    /// The highest seq that any of the user's devices has received. If the user sent all the
+    /// messages after that seq, this is `last_seq` instead.
     pub delivered: Seq,
     /// The seq of the newest unread message. It is 0 if there is no unread message, or if a device
     /// has received that message while in the foreground.
     pub unseen: Seq,
     /// The user's unread messages.
     pub unread: Unread,
-    /// How many of them mention the user. Version 0.2 did not count them.
+    /// How many of the unread messages mention the user. Version 0.2 did not count mentions.
     #[serde(default)]
     pub mentions: u64,
     /// Whether the conversation is end-to-end encrypted.
@@ -406,12 +414,13 @@ pub struct EntrySummary {
 /// devices are missing messages or changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SummaryUpdate {
-    /// The version of the list entry, read before the conversation was asked to wake the entry on
-    /// its next change. `None` in commands from version 0.2.
+    /// The version that the list entry had before this summary was made. `None` in commands from
+    /// version 0.2.
     ///
-    /// If the entry has a different version when this update is applied, the conversation may
-    /// already have changed and woken the entry. The summary may then be out of date, so it is
-    /// refused.
+    /// The proposer first reads this version, and then asks the conversation to wake the entry on
+    /// its next change. If the entry has a different version when this update is applied, the
+    /// conversation may already have changed and woken the entry. The summary may then be out of
+    /// date, so it is refused.
     pub entry_version: Option<ListVersion>,
     /// The summary to store.
     pub summary: EntrySummary,
@@ -458,7 +467,8 @@ pub struct ListStart {
 }
 
 impl ListStart {
-    /// Returns the marker for a conversation that could not be read at the sign-in.
+    /// Returns the marker that stands in for the device's starting seq in a conversation that could
+    /// not be read when the device signed in.
     pub fn deferred_seq(&self) -> Seq {
         if self.is_only_device { Device::START_AT_UNDELIVERED } else { Device::START_AT_SIGN_IN }
     }
@@ -545,8 +555,8 @@ impl ListHead {
         }
     }
 
-    /// Subtracts the groups that `adder` has added from the count of unsolicited groups, so that
-    /// those groups no longer use up the limit that all adders share.
+    /// Subtracts the groups that `adder` has added from the count of unsolicited groups. All adders
+    /// share one limit on that count, and these groups then no longer use it up.
     pub(super) fn refund_additions_of(&mut self, adder: &UserId) {
         let count = self.frequent_adders.remove(&UserHash::new(adder)).unwrap_or(0);
         self.unsolicited.groups = self.unsolicited.groups.saturating_sub(count);
@@ -617,8 +627,8 @@ pub(super) fn add(
     accepted(at, Some(event), entry_changed(id))
 }
 
-/// Removes an entry, unless the command was delayed and the user has been added to the conversation
-/// again since.
+/// Removes a conversation's entry from the list. Keeps the entry if this command was delayed and
+/// the user has since been added to the conversation again.
 pub(super) fn remove(
     user: &mut User,
     at: Timestamp,
@@ -669,8 +679,8 @@ pub(super) fn update_summary(
     update_entry(user, id, |entry| {
         entry.summary = Some(update.summary);
         entry.tags.clone_from(&update.tags);
-        // A summary from version 0.2 may be older than the last wake, so it does not make a woken
-        // entry dormant.
+        // A new summary makes a woken entry dormant again, unless it comes from version 0.2 (no
+        // `entry_version`). Such a summary may have been made before the last wake.
         entry.is_woken &= update.entry_version.is_none();
         entry.joined = update.joined;
         entry.behind = behind;
@@ -680,8 +690,10 @@ pub(super) fn update_summary(
     accepted(at, event, writes)
 }
 
-/// Makes an entry live. An entry that is already live still gets a new version, so that a summary
-/// that is in flight will be refused.
+/// Makes an entry live, because its conversation has changed.
+///
+/// An entry that is already live still gets a new version. If a summary from before the change is
+/// still on its way, `update_summary` then refuses it because the versions differ.
 pub(super) fn wake(
     user: &mut User,
     at: Timestamp,
@@ -692,9 +704,9 @@ pub(super) fn wake(
     let Some(entry) = entry.filter(|_| !planted::bug(planted::Bug::EntryNotWoken)) else {
         return no_op(at);
     };
-    // A device may have connected after the conversation changed but before this wake arrived. The
-    // outdated summary then decided what it was sent, so it may have missed messages or changes.
-    // The event announces that.
+    // If the entry was dormant, announce that a device may have missed messages or changes. A
+    // device may have connected after the conversation changed but before this wake arrived. What
+    // that device was sent was then based on the outdated summary.
     let event = (!entry.is_live()).then_some(UserEvent::BacklogListed { conversation: id });
     user.list.advance();
     update_entry(user, id, |entry| {
@@ -742,8 +754,9 @@ pub(super) fn set_notifications(
     let entry = update_entry(user, id, |entry| {
         entry.muted = level == NotificationLevel::None;
         entry.mentions_only = level == NotificationLevel::Mentions;
-        // The `Mentions` level needs the summary's count of mentions. The summary may have been
-        // written by version 0.2, which did not count them, so wake the entry.
+        // The `Mentions` level needs the number of unread mentions. If the summary was written by
+        // version 0.2, it lacks that number. Wake the entry, so that requests read the conversation
+        // instead of the summary.
         entry.is_woken |= entry.mentions_only && entry.summary.is_some();
     });
     let event = flags_changed(id, entry);

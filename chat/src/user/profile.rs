@@ -1,5 +1,7 @@
-//! Applies changes to a user's profile: by the user, by the application's backend, and from the
-//! `name` claim of an issuer's token.
+//! Applies changes to a user's profile.
+//!
+//! A change comes from the user, from the application's backend, or from the `name` claim in a
+//! token of an issuer (an external identity provider).
 
 use serde::{Deserialize, Serialize};
 
@@ -54,9 +56,9 @@ pub(super) fn set_issuer_name(
         return no_op(at);
     }
     let sets_name = user.display_name.is_empty() || user.issuer_name.is_some();
-    // Token times are whole seconds, so two tokens with different names can have the same time. The
-    // claim that arrives later is recorded as one millisecond newer. Otherwise the two names would
-    // keep replacing each other for as long as both tokens are used.
+    // Record the new claim as at least one millisecond newer than the previous one. Token times are
+    // whole seconds, so two tokens with different names can have the same time. If neither counted
+    // as newer, the two names would keep replacing each other for as long as both tokens are used.
     let after_old = user.issuer_name.as_ref().map_or(0, |old| old.issued_at.0.saturating_add(1));
     let issued_at = claim.issued_at.max(Timestamp(after_old));
     user.issuer_name = Some(IssuerName { name: claim.name.clone(), issued_at });

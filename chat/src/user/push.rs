@@ -2,10 +2,12 @@
 //!
 //! Invariants:
 //!
-//! - A registration's notifications are numbered 1, 2, 3 …, and each is committed before it is
+//! - A registration's notifications are numbered 1, 2, 3 and so on. Each is committed before it is
 //!   sent, so a redelivery has the same content.
-//! - `done` advances past delivered and abandoned notifications, and only a replay moves it back.
-//! - All notifications after `done` are retained, as well as the newest of the others.
+//! - A registration's `done` is the number up to which notifications were delivered or abandoned.
+//!   It only moves back when a replay asks for notifications to be sent again.
+//! - All notifications after `done` are retained. Of those up to `done`, only the newest are
+//!   retained.
 
 use std::collections::BTreeSet;
 
@@ -87,7 +89,8 @@ pub(super) fn remove_all(user: &mut User) -> PushWriteSet {
     remove(user, &ids)
 }
 
-/// Drops the last-notified seqs of a conversation that was removed from the list.
+/// Drops each push registration's last-notified seq for `conversation`, which was removed from the
+/// user's conversation list.
 pub(super) fn forget_conversation(user: &mut User, conversation: ConversationId) -> PushWriteSet {
     let mut writes = PushWriteSet::default();
     for (id, push) in &mut user.pushes {
@@ -149,8 +152,8 @@ fn remove(user: &mut User, ids: &[PushId]) -> PushWriteSet {
     writes
 }
 
-/// Queues notifications. Refuses a command whose `after` is stale, because its notifications may
-/// have been queued already.
+/// Queues notifications. Refuses the command if `after` is no longer the registration's newest
+/// notification number, because the same notifications may have been queued already.
 fn notify(
     user: &mut User,
     at: Timestamp,
@@ -188,11 +191,12 @@ fn notify(
     accepted_with_number(at, None, last, writes)
 }
 
-/// Replaces the push marks (last-notified seqs) that the registrations have for a conversation with
-/// a single mark in its list entry.
+/// Merges the push marks of conversation `id` into a single mark in its conversation list entry. A
+/// push mark is the last seq that one registration was notified of.
 ///
-/// This happens once no registration needs a notification for the messages that the entry's summary
-/// covers. Without it, each registration would keep one mark for every conversation in the list.
+/// The marks are merged only once no registration needs a notification for the messages that the
+/// entry's summary covers. Without merging, each registration would keep one mark for every
+/// conversation in the list.
 pub(super) fn merge_marks(user: &mut User, id: ConversationId, writes: &mut PushWriteSet) {
     let Some(entry) = user.conversations.get_mut(&id) else { return };
     let Some(summary) = entry.summary else { return };

@@ -27,7 +27,8 @@ pub(super) fn end_session(user: &mut User, at: Timestamp, device: DeviceId) -> U
     accepted(at, Some(UserEvent::SessionEnded { device }), writes)
 }
 
-/// Ends every session but that of `keep`, and revokes the tokens that an issuer has made so far.
+/// Ends every session except that of the device `keep`. Also revokes the tokens that an issuer (an
+/// external identity provider) has issued so far.
 pub(super) fn end_all_sessions(
     user: &mut User,
     at: Timestamp,
@@ -53,7 +54,7 @@ fn remove_devices(user: &mut User, devices: BTreeSet<DeviceId>) -> UserWriteSet 
 }
 
 /// Removes the least recently seen device. A device that appears to be connected is chosen only if
-/// all devices appear to be. The tokens of the other devices are not revoked.
+/// all devices appear to be connected. The tokens of the other devices are not revoked.
 fn evict_device(user: &mut User, at: Timestamp) -> UserWriteSet {
     let (&device, session) = user
         .devices
@@ -89,10 +90,11 @@ pub(super) fn admit_device(
     new: Device,
 ) -> UserApplyResult {
     let new = Device { tokens_revoked_at: user.signed_out_at, ..new };
-    // An evicted device cannot return with a token that was issued before its eviction. But an
-    // eviction only frees a place under the device limit, and is not a sign-out, so doubtful cases
-    // are accepted: a token that was issued in the same second as the eviction, or that has no time
-    // of issue.
+    // An evicted device cannot sign in again with a token that was issued before its eviction.
+    //
+    // The token is accepted if it is unclear which came first: if it was issued in the same second
+    // as the eviction, or has no time of issue. Such cases are accepted because an eviction is not
+    // a sign-out. It only frees a place under the device limit.
     let evicted_at = user.evicted_devices.get(&device);
     let predates_eviction =
         evicted_at.is_some_and(|evicted| (1..evicted.0 / 1000).contains(&(issued_at.0 / 1000)));

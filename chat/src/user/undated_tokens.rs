@@ -1,4 +1,5 @@
-//! Assigns a time of issue to issuer tokens that do not state one.
+//! Assigns a time of issue to those tokens of an issuer (an external identity provider) that do not
+//! state one.
 //!
 //! A sign-out revokes the tokens that were issued before it, as determined by their `iat` claim.
 //! Some providers leave that claim out. If such a token counted as old, its user could never sign
@@ -66,9 +67,9 @@ pub(super) fn record(user: &mut User, at: Timestamp, token: UndatedToken) -> Use
     if let Some(at) = user.undated_tokens.issued_at(token) {
         return outcome_only(Outcome::Duplicate(CommitInfo { at, ..CommitInfo::default() }));
     }
-    // This command comes after the last sign-out in the log, so the token must count as newer than
-    // that sign-out. Enforce this, because the two commands may have been timestamped by different
-    // leaders whose clocks disagree.
+    // Make sure that the token's time is later than the last sign-out, because this command comes
+    // after that sign-out in the log. `at` alone does not guarantee it: the two commands may have
+    // been timestamped by different leaders whose clocks disagree.
     let at = at.max(Timestamp(user.signed_out_at.0.saturating_add(1)));
     user.undated_tokens.insert(token, at);
     accepted(at, None, UserWriteSet { account: true, ..UserWriteSet::default() })

@@ -1,5 +1,8 @@
-//! The reference model of the change log: a plain list of all changes. Each query scans it, and
-//! patches are rebuilt from it every time.
+//! The reference model of a conversation's change log (edits, deletions, reactions and so on): a
+//! plain list of all changes.
+//!
+//! Each query scans the list. A message's patch, which is the combined effect of its changes, is
+//! rebuilt from the list every time.
 
 use std::sync::Arc;
 
@@ -121,7 +124,8 @@ impl ChangeModel {
         let same = |(other, _): &&(ChangeMessage, ChangeNumber)| {
             (other.device, &other.change_id) == (request.device, &request.change_id)
         };
-        // The text of an edit cannot be compared once its message has expired.
+        // Once a message has expired, the text of an edit to it can no longer be compared. Any edit
+        // of that message with the same change id then counts as a retry.
         let has_expired = before.is_some_and(|it| request.seq <= it.head.expired);
         let is_retry_of = |other: &ChangeMessage| match (&other.op, &request.op) {
             (MessageOp::Edit(_), MessageOp::Edit(_)) if has_expired => other.seq == request.seq,
@@ -197,7 +201,8 @@ impl ChangeModel {
         }
     }
 
-    /// Records the change that any command produced, checking its number, time and patch.
+    /// Records the change, if any, that a command of any kind produced. Checks the change's number,
+    /// time and patch.
     pub(crate) fn record(&mut self, before: Option<&Conversation>, applied: &ApplyResult) {
         let Some(writes) = &applied.writes.change else { return };
         let change = &writes.change;

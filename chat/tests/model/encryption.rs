@@ -1,6 +1,8 @@
-//! The reference model of encryption. It records all handshakes and the member set after each
-//! change, which determines who has the keys of each epoch. The test then checks the key invariant
-//! directly: no message is stored that a non-member could decrypt.
+//! The reference model of encryption. The test uses it to check directly that no message is stored
+//! that a non-member could decrypt.
+//!
+//! The model records all handshakes, and the set of members after each change. From these, it knows
+//! who has the keys of each epoch.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,8 +32,8 @@ enum Step {
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let by = || 0..USERS.len();
-    // Give most commands a lag of 0. Outdated commands are often refused, so otherwise hardly any
-    // command would be accepted.
+    // Give most commands a lag of 0. A command with a lag is often refused as outdated, so with
+    // evenly distributed lags hardly any command would be accepted.
     let lag = || prop_oneof![4 => Just(0_u64), 3 => 0..6_u64];
     let step = prop_oneof![
         1 => by().prop_map(|by| Step::SendPlain { by }),

@@ -587,7 +587,8 @@ impl World {
     }
 }
 
-/// Parses a command of the application's backend or of its issuer.
+/// Parses a command that comes from the application's backend or from the application's token
+/// issuer (its identity provider).
 fn backend_command(device: DeviceId, verb: &str, words: &mut Tokenizer) -> UserCommand {
     let mut optional = |key: &str| words.skip_if(key).then(|| words.word());
     match verb {

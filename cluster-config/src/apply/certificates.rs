@@ -48,8 +48,8 @@ pub(super) fn request_renewal(
     Ok(Some(Event::RenewalRequested { node }))
 }
 
-/// Starts a CA rotation. The command is refused if any node could miss the rotation, because that
-/// node would trust none of its peers afterwards.
+/// Starts a CA rotation. The command is refused if any node could miss the rotation, for example
+/// one that is joining or lost. Such a node would trust none of its peers afterwards.
 pub(super) fn start_rotation(config: &mut ClusterConfig, next: &CaKeyPair) -> CommandResult {
     check_bound(next.is_within_bounds(), "CA")?;
     let ca = config.admission.ca.as_ref().ok_or(Refusal::NoCaKey)?;
@@ -69,8 +69,8 @@ pub(super) fn start_rotation(config: &mut ClusterConfig, next: &CaKeyPair) -> Co
     Ok(Some(Event::RotationStarted))
 }
 
-/// Refuses while a CA rotation is in progress. Nodes must not join then, because their token and
-/// certificate could refer to different CAs.
+/// Returns a refusal if a CA rotation is in progress. A node must not join during a rotation,
+/// because its join token and its certificate could refer to different CAs.
 pub(super) fn check_no_rotation(config: &ClusterConfig) -> Result<(), Refusal> {
     match config.admission.trust.rotation {
         None => Ok(()),

@@ -16,7 +16,9 @@ fn to_set(nodes: &[NodeId]) -> BTreeSet<NodeId> {
 }
 
 /// Starts moving a group to the voters `to`, or changes the target of a move that is in progress.
-/// If `to` differs from the current voters only in order, this just sets the preferred leader.
+///
+/// The first voter is the preferred leader. So if `to` differs from the current voters only in
+/// order, this just sets the preferred leader.
 pub(super) fn move_shard(
     config: &mut ClusterConfig,
     group: GroupId,

@@ -56,7 +56,8 @@ pub(super) fn finish_split(
         return if is_done { Ok(None) } else { Err(Refusal::NotSplitting(group)) };
     };
     let mut replicas = shard.replicas.clone();
-    // Prefer a different leader for the new group, so that two nodes share the load of a hot shard.
+    // The first replica is the preferred leader. Give the new group a different one, so that two
+    // nodes share the load of a hot shard.
     replicas.rotate_left(1);
     let new = Shard {
         parent: Some(group),

@@ -23,10 +23,10 @@ struct MoveRoles {
 /// This terminates, because each move makes the list of node loads, sorted from the highest,
 /// lexicographically smaller. The loop's bound is only a safeguard.
 ///
-/// The series of plans must terminate too, although only some of a plan's moves start before the
-/// next plan is made. So if the shards differ in size, no node may both give and receive a replica
-/// in one plan. Each move then makes the sorted list of loads smaller on its own, regardless of
-/// which other moves are carried out.
+/// The planner runs repeatedly, and that series of plans must terminate too. But only some of a
+/// plan's moves start before the next plan is made, so each move must improve the balance on its
+/// own, whichever other moves are carried out. To ensure this when the shards differ in size, no
+/// node may both give and receive a replica in one plan.
 ///
 /// Some moves are required, such as one that adds missing voters. While any shard is waiting for a
 /// required move, only the waiting shards are considered for balancing, since they have to move

@@ -128,9 +128,9 @@ impl<'a> Leaderships<'a> {
         let mut nodes: Vec<NodeId> = self.led.keys().copied().collect();
         nodes.sort_by_key(|id| Reverse(self.load(*id, 0, 0)));
         nodes.into_iter().find_map(|from| {
-            // Search separately for each distinct load among this node's shards. Whether a chain
-            // may end at the node where it began depends on the load of the shard that the node
-            // gave away first.
+            // Run one search for each distinct load among the shards that `from` leads. The
+            // searches can differ: whether a chain may end back at `from` depends on the load of
+            // the shard that `from` gave away first.
             let loads: BTreeSet<u128> = self.led_by(from).map(|it| self.shards[&it].load).collect();
             loads.into_iter().rev().find_map(|load| self.find_chain_from(from, load))
         })

@@ -1,14 +1,15 @@
 //! Decides which shard to split, and where.
 //!
-//! Each Raft group has a fixed cost per round, and a split cannot be undone. So a cluster should
-//! have as few shards as it needs. There are four reasons for a split, and each has a limit:
+//! Each Raft group adds a fixed cost to every round of replication, and a split cannot be undone.
+//! So a cluster should have no more shards than it needs. There are four reasons for a split, and
+//! each has a limit:
 //!
-//! - **Size.** A shard is larger than the split threshold. A scan must confirm the size, and each
-//!   half must have at least a quarter of the threshold. The number of splits is therefore bounded
-//!   by the amount of data, however large a single conversation is.
+//! - **Size.** A shard is larger than the split threshold. A scan of the shard must confirm the
+//!   size, and each half must have at least a quarter of the threshold. The number of splits is
+//!   therefore bounded by the amount of data, however large a single conversation is.
 //! - **Nodes.** There are fewer shards than ready nodes, and every ready node should lead a shard.
-//! - **Load.** A shard is busy. Both halves must be busy, and the new shard must get a Raft thread
-//!   or a node of its own.
+//! - **Load.** A shard is busy. It is split only if both halves would be busy, and if the new shard
+//!   can get a Raft thread or a node of its own.
 //! - **Balance.** A node leads much more than its share of the slots. Moves are tried first, and
 //!   these splits stop at three shards for each node.
 
@@ -153,8 +154,8 @@ fn boundary_by_load(config: &ClusterConfig, shard: &Shard) -> Option<u16> {
     (is_inside(shard, boundary) && (has_idle_thread || has_idle_node)).then_some(boundary)
 }
 
-/// If the node that leads the most slots leads too many, splits a third off the widest shard that
-/// it leads.
+/// Finds the node that leads the most slots. If that is too far above its fair share, returns a
+/// split that takes a third of the slots off the widest shard that the node leads.
 ///
 /// Splitting into halves would leave all shards about equally wide, and 24 equal shards, for
 /// example, cannot be spread evenly over 21 nodes. Unequal pieces can be combined in more ways, so
@@ -197,8 +198,8 @@ fn may_split_for_balance(config: &ClusterConfig) -> bool {
 /// Returns whether the cluster still has the number of nodes that it was bootstrapped with, and the
 /// shards that were chosen for that number.
 ///
-/// This stays true when a node is replaced. Replacing a node should not cause a split, because a
-/// split cannot be undone.
+/// Replacing a node does not change the result. That keeps a replacement from causing a split,
+/// which could not be undone.
 fn has_initial_layout(config: &ClusterConfig) -> bool {
     let widths = || config.shards.values().map(|shard| shard.slots.len());
     // The shards of a new cluster differ by at most one slot.

@@ -139,10 +139,12 @@ impl<'a> NodeLoads<'a> {
     /// Returns the desired number of voters. It is always odd, and is 1 if there are fewer than
     /// three nodes.
     ///
-    /// When counting the nodes, this includes joining nodes and current voters that are lost, since
-    /// they may be available soon. However, the result never exceeds the number of current voters
-    /// plus the number of nodes that can be added now. The result is lowered if, with fewer voters,
-    /// no zone would hold a majority of them.
+    /// The number follows the number of nodes, up to `max`. Joining nodes count, and so do current
+    /// voters that are lost, since both may be available soon. However, the result never exceeds
+    /// the number of current voters plus the number of nodes that can be added now.
+    ///
+    /// If one zone would hold a majority of that many voters, and a smaller number avoids that, the
+    /// smaller number is returned.
     fn desired_count(&self, current: &BTreeSet<NodeId>, max: u32) -> usize {
         let counts = |id: &&NodeId| {
             self.may_stay(**id) || self.state(**id) == Some(NodeState::Lost) && current.contains(id)
@@ -251,8 +253,9 @@ impl<'a> NodeLoads<'a> {
     /// replica from `id`.
     ///
     /// The limit is the load of `id` minus a margin. Without the margin, a small change in shard
-    /// sizes could make the planner move the replica back. Small shards add nothing to the margin,
-    /// because their load does not depend on their size.
+    /// sizes could make the planner move the replica back. The margin is a fraction of the load
+    /// that depends on the shards' sizes in bytes. Small shards add nothing to it, because their
+    /// load does not depend on their size.
     pub(super) fn receiver_limit(&self, id: NodeId) -> u128 {
         let Load { total, of_bytes } = self.totals.get(&id).copied().unwrap_or_default();
         self.per_weight(id, total - of_bytes / u128::from(TOLERANCE_DIVISOR))
@@ -277,8 +280,8 @@ pub(super) fn swapped(to: &BTreeSet<NodeId>, out: NodeId, id: NodeId) -> BTreeSe
     to.iter().copied().filter(|voter| *voter != out).chain([id]).collect()
 }
 
-/// Returns the largest odd number up to `max`, and at least 1. An even count tolerates no more
-/// failures than the odd one below it.
+/// Returns the largest odd number up to `max`, and at least 1. An even number of voters would
+/// tolerate no more failures than one voter fewer.
 fn round_down_to_odd(max: usize) -> usize {
     if max < 3 { 1 } else { max - (1 - max % 2) }
 }
