@@ -1,5 +1,5 @@
-//! Converts an [`Adder`] to and from the two protobuf fields that represent it in a command, an
-//! outbox item or a list entry.
+//! Converts an [`Adder`] (who added a user to a conversation) to and from two protobuf fields.
+//! Commands, outbox items and conversation list entries all have these fields.
 
 use bytes::Bytes;
 use chat::Adder;

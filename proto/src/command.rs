@@ -97,7 +97,8 @@ pub enum Command {
     },
     /// A command for the stored reports. All reports are in [`chat::REPORTS_SLOT`].
     Report(ReportCommand),
-    /// Updates the bytes that a user stores in a conversation. Sent from that conversation's outbox.
+    /// Updates how many bytes a user stores in a conversation. The outbox of that conversation's
+    /// shard sends this command.
     ReportUsage {
         /// The user.
         user: UserId,
@@ -114,13 +115,15 @@ pub enum Command {
         /// The new minimum value of the grant epoch.
         to: GrantEpoch,
     },
-    /// Reserves a user or group id in every letter case. The claim is stored in the slot of the
-    /// id's lowercase form; see [`chat::claim_name`].
+    /// Reserves a user or group id, together with all ids that differ from it only in letter case.
+    /// The claim is stored in the slot of the id's lowercase form; see [`chat::claim_name`].
     ClaimName {
         /// The id, in its original letter case.
         name: UserId,
-        /// The same id in a different letter case, for which the proposer found neither a user nor
-        /// a group. If that spelling holds the claim and the claim's lease has ended, `name` takes
+        /// Lets `name` take over an abandoned claim. This is another spelling of the id, in a
+        /// different letter case, under which the proposer found neither a user nor a group.
+        ///
+        /// If that spelling still holds the claim and the claim's lease has ended, `name` takes
         /// over the claim.
         unused: Option<UserId>,
     },
@@ -167,8 +170,11 @@ pub enum Command {
 /// What a [`Command::SetActivity`] does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ActivityStep {
-    /// Treats every member's summary as out of date. From feature level 3 on, this wakes all
-    /// members' list entries. Below that level, it marks the conversation as active.
+    /// Declares that the summary of the conversation in every member's conversation list is out of
+    /// date.
+    ///
+    /// From feature level 3 on, this wakes all members' list entries. Below that level, it marks
+    /// the conversation as active.
     Activate,
     /// Starts a *round* in which the members' lists receive a summary of the conversation. The
     /// round's number is this command's log index. Only version 0.2 proposes this step.

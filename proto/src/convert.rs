@@ -210,8 +210,8 @@ impl From<Body> for frames::MessageBody {
     }
 }
 
-/// Returns the `issuer` field for an account's origin. The field is empty unless a token issuer
-/// created the account.
+/// Returns the value of the `issuer` field for an account's origin. The field is empty unless the
+/// account was created through an external token issuer.
 pub(crate) fn issuer_field(origin: &chat::AccountOrigin) -> String {
     match origin {
         chat::AccountOrigin::Password | chat::AccountOrigin::Backend => String::new(),

@@ -156,8 +156,10 @@ pub fn serialize_raw<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, 
     ValidText(text.trim_start()).serialize(serializer)
 }
 
-/// Valid JSON text to serialize. If a [`RawValue`] refuses the text because of a key that
-/// `serde_json` reserves, the text is split into its items, and each item is serialized separately.
+/// Valid JSON text that is to be serialized unchanged.
+///
+/// A [`RawValue`] refuses text that contains a key which `serde_json` reserves. In that case, the
+/// text is split into its items, and each item is serialized separately.
 struct ValidText<'a>(&'a str);
 
 impl Serialize for ValidText<'_> {
@@ -285,8 +287,8 @@ mod tests {
             let once = wrap("1");
             assert!(serde_json::from_str::<&RawValue>(&once).is_err());
             assert!(serde_json::from_str::<Value>(&wrap(&once)).is_err());
-            // `serde_json` still misreads a document with one level of the reserved key, which is
-            // why `AnyValue` exists.
+            // If the reserved key occurs only once, `serde_json` does not fail but misreads the
+            // document. That is why `AnyValue` exists.
             assert_eq!(serde_json::from_str::<Value>(&once).expect("valid"), json!([1]));
         }
     }

@@ -62,17 +62,19 @@ keys! {
     Blocks, blocks = [0x10 (id: ConversationId) 0x04];
     /// How far the members of a large group have received and read its messages.
     Receipts, receipts = [0x10 (id: ConversationId) 0x05];
-    /// The members whose list entries must be woken when the conversation next changes. Channels do
-    /// not have this row, nor do conversations that have not changed since version 0.2.
+    /// The members whose conversation list entries must be woken (marked as out of date) when the
+    /// conversation next changes.
+    ///
+    /// Channels do not have this row, nor do conversations that have not changed since version 0.2.
     DormantMembers, dormant_members = [0x10 (id: ConversationId) 0x0a];
     /// What a conversation keeps about a user's ended (signed-out) devices.
     MemberHistory, member_history, decode_member_history = [0x10 (id: ConversationId) 0x07 (user: &UserId)];
     /// The bytes that a user stores in a conversation.
     Usage, usage = [0x10 (id: ConversationId) 0x09 (user: &UserId)];
 
-    // Rows with a subkind of 0x80 or above are not loaded with the conversation. Their keys
-    // directly follow those of the conversation's state, so a snapshot can install a channel's
-    // members together with its head.
+    // The subkind is the byte after the conversation id. Rows with a subkind of 0x80 or above are
+    // not loaded with the conversation. Their keys still directly follow those of the
+    // conversation's state, so a snapshot can install a channel's members together with its head.
 
     /// A member of a channel.
     ChannelMember, channel_member, decode_channel_member =
@@ -81,8 +83,8 @@ keys! {
     /// part of the state that is loaded with the channel.
     ChannelAuthor, channel_author = [0x10 (id: ConversationId) 0x81 (user: &UserId)];
 
-    /// A marker that version 0.2 wrote for a conversation that changed without waking its members'
-    /// list entries.
+    /// Version 0.2's marker for a conversation that has changed. That version wrote this row
+    /// instead of waking the members' conversation list entries.
     Activity, activity, decode_activity = [0x14 (id: ConversationId)];
 
     // Messages.
@@ -111,18 +113,20 @@ keys! {
     Device, device, decode_device = [0x40 (user: &UserId) 0x01 (device: DeviceId)];
     /// An entry of a user's conversation list.
     ListEntry, list_entry, decode_list_entry = [0x40 (user: &UserId) 0x02 (id: ConversationId)];
-    /// An empty row that puts an entry into one of the list's indexes.
+    /// An empty row that puts an entry of a user's conversation list into one of that list's
+    /// indexes.
     ListIndex, list_index, decode_list_index =
         [0x40 (user: &UserId) 0x03 (index: ListIndex) (at: Timestamp) (id: ConversationId)];
     /// An empty row whose key records the version of the conversation list at which an entry was
     /// last changed or removed.
     ListChange, list_change, decode_list_change =
         [0x40 (user: &UserId) 0x04 (version: ListVersion) (id: ConversationId)];
-    /// An empty row which records that a device has not yet confirmed everything in a conversation
-    /// whose list entry has a summary.
+    /// An empty row which records that a device has not yet confirmed everything in a conversation.
+    /// It is used for conversations whose entry in the user's conversation list has a summary.
     DeviceBacklog, device_backlog, decode_device_backlog =
         [0x40 (user: &UserId) 0x05 (device: DeviceId) (id: ConversationId)];
-    /// An empty row that puts an entry into the list's index of one tag.
+    /// An empty row that puts an entry of a user's conversation list into that list's index for one
+    /// tag.
     ListTag, list_tag, decode_list_tag =
         [0x40 (user: &UserId) 0x06 (tag: &Tag) (at: Timestamp) (id: ConversationId)];
     /// The version and the totals of a user's conversation list.
@@ -178,7 +182,8 @@ keys! {
 
     /// An entry of the index of users who have push registrations.
     PushUser, push_user, decode_push_user = [0x70 (user: &UserId)];
-    /// The claim on a device's push address: the registration that holds it.
+    /// The claim on a device's push address. It names the push registration that currently holds
+    /// the address.
     PushClaim, push_claim, decode_push_claim = [0x71 (address: PushAddress)];
     /// A conversation's retention period. These rows also serve as an index: one short scan of a
     /// slot finds the few conversations whose messages expire.
@@ -191,8 +196,8 @@ keys! {
     /// A conversation's grant epoch, which invalidates asset grants from earlier epochs. The row
     /// can exist before the conversation does. It is read only for messages with attachments.
     GrantEpoch, grant_epoch, decode_grant_epoch = [0xa0 (id: ConversationId)];
-    /// Records which spelling of a user or group id has claimed it. The key is the lowercase form,
-    /// so one claim covers the id in every letter case.
+    /// Reserves a user or group id, and records the spelling with which it was claimed. The key is
+    /// the id's lowercase form, so one claim covers the id in every letter case.
     NameClaim, name_claim, decode_name_claim = [0xa8 (lowercase: &UserId)];
     /// A user's avatar: the bytes of the image, without further encoding.
     Avatar, avatar = [0xb4 (user: &UserId)];
@@ -200,7 +205,7 @@ keys! {
     /// for every message.
     GroupCustom, group_custom, decode_group_custom = [0xb8 (id: ConversationId)];
     /// An entry of the index that lists all undeleted groups by id. Its value is the group's
-    /// origin.
+    /// origin, which says who chose the id.
     GroupName, group_name, decode_group_name = [0xb9 (group: &UserId)];
     /// An empty row in the index of a slot's groups by tag.
     GroupTag, group_tag, decode_group_tag = [0xba (entry: &TaggedGroup)];
@@ -254,7 +259,8 @@ keys! {
     Scrub, scrub = RESERVED [0x06];
     /// An audit record. It belongs to the metadata group (group 0).
     Audit, audit, decode_audit = RESERVED [0x07 (id: AuditId)];
-    /// The feed events of one log entry. The key has the number of the last of these events.
+    /// The events that one log entry added to the shard's event feed. The key has the number of the
+    /// last of these events.
     Feed, feed, decode_feed = RESERVED [0x08 (group: GroupId) (number: u64)];
 }
 

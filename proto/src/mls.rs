@@ -1,8 +1,9 @@
 //! Limits on MLS messages, checked in one pass over the bytes before an MLS library decodes them.
 //!
-//! The work that a library does depends on the counts and indexes in a message, not on its size.
-//! For example, a blank node of a tree takes only one byte. Nodes and clients therefore apply the
-//! rules in `docs/reference/end-to-end-encryption.md` first. Section numbers are those of RFC 9420.
+//! A small message can cause a library a lot of work, because that work depends on the counts and
+//! indexes in the message, not on its size. For example, a blank node of a tree takes only one
+//! byte. Nodes and clients therefore check a message against the rules in
+//! `docs/reference/end-to-end-encryption.md` first. Section numbers are those of RFC 9420.
 
 use chat::limits::{HANDSHAKE_BYTES_MAX, KEY_PACKAGE_BYTES_MAX};
 
@@ -350,7 +351,8 @@ mod tests {
     }
 
     fn leaf(extensions: &[u8]) -> Vec<u8> {
-        // Empty keys, an empty basic credential, no capabilities, and the source `update`.
+        // A minimal leaf node. It has empty keys, an empty basic credential, no capabilities, and
+        // the source `update`.
         [&[1, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 2][..], &vector(extensions), &[0]].concat()
     }
 

@@ -13,7 +13,8 @@ use prost::Message as _;
 use crate::log::{self, outcome::Outcome as Wire};
 use crate::{DecodeError, convert};
 
-/// The dormant list entries that one change of a conversation has woken (decision 0105).
+/// The conversation list entries to wake after one change of a conversation (decision 0105). These
+/// entries are dormant: they rely on a stored summary, which the change has made out of date.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wake {
     /// The conversation that has changed.
@@ -57,8 +58,8 @@ pub fn encode_outcome_with_wake(outcome: &Outcome, cost: Duration, wake: Option<
     log::Outcome { outcome: Some(wire), cost_ns, wake }.encode_to_vec().into()
 }
 
-/// Decodes from the response to one command which list entries to wake. Returns `None` if the
-/// response names no entries or is malformed.
+/// Decodes the conversation list entries that the proposer should wake, given the response to one
+/// command. Returns `None` if the response names no entries or is malformed.
 pub fn decode_wake(bytes: &[u8]) -> Option<Wake> {
     let wake = log::Outcome::decode(bytes).ok()?.wake?;
     Some(Wake {
@@ -74,8 +75,8 @@ pub fn decode_receipt_wakes(bytes: Bytes) -> Vec<Wake> {
     outcomes.iter().filter_map(|outcome| decode_wake(outcome)).collect()
 }
 
-/// Decodes from the response to one command the CPU time that its proposer is charged. Returns zero
-/// if the response has no cost or is malformed.
+/// Decodes the CPU time that the proposer is charged, given the response to one command. Returns
+/// zero if the response has no cost or is malformed.
 pub fn decode_cost(bytes: &[u8]) -> Duration {
     Duration::from_nanos(log::Outcome::decode(bytes).map_or(0, |outcome| outcome.cost_ns))
 }

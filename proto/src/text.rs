@@ -1,8 +1,10 @@
 //! Limits the length of a grapheme cluster (UAX #29), which is what a reader sees as one character.
 //!
-//! A browser takes up to cubic time to lay out a cluster, whether it is made of combining marks,
-//! skin tones or joined emoji. Nodes check the limit before they propose a command. They never
-//! check it when they apply one, because the result depends on the version of Unicode.
+//! The limit protects browsers: laying out a cluster takes them up to cubic time, whether it is
+//! made of combining marks, skin tones or joined emoji.
+//!
+//! Nodes check the limit before they propose a command. They never check it when they apply one,
+//! because the result depends on the version of Unicode and so could differ between replicas.
 //! `clients/typescript/src/text.ts` has the same rule.
 
 use unicode_segmentation::UnicodeSegmentation as _;
@@ -49,9 +51,9 @@ pub fn limit_graphemes(text: String) -> String {
 }
 
 fn has_long_grapheme(text: &str) -> bool {
-    // Apart from CR LF, a cluster has at most one ASCII character, and every other character takes
-    // at least two bytes. A cluster that is too long therefore contains a long run of non-ASCII
-    // bytes. Most text has no such run, and need not be split into clusters.
+    // Do a cheap test before splitting the text into clusters. Apart from CR LF, a cluster has at
+    // most one ASCII character, and every other character takes at least two bytes. A cluster that
+    // is too long therefore contains a long run of non-ASCII bytes. Most text has no such run.
     !text.is_ascii()
         && text.as_bytes().split(u8::is_ascii).any(|run| run.len() >= GRAPHEME_CODE_POINTS_MAX)
         && text.graphemes(true).any(is_too_long)

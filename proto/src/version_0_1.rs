@@ -27,17 +27,17 @@ use crate::{DecodeError, convert};
 
 /// Converts all rows of a node or of a shard. The caller must pass the rows in ascending key order.
 ///
-/// The converter remembers three seqs for each conversation of the current slot. Rows need not be
-/// consistent with each other: those of a half-installed snapshot or a half-deleted slot are
-/// converted too.
+/// Between rows, the converter remembers three seqs from the head of each conversation in the
+/// current slot. The rows need not be consistent with each other: those of a half-installed
+/// snapshot or a half-deleted slot are converted too.
 #[derive(Debug, Default)]
 pub struct RowConverter {
     /// The Raft group whose staged snapshot is being converted, if any.
     staged_for: Option<GroupId>,
     /// The seqs remembered from the head of each conversation in the current slot.
     heads: BTreeMap<ConversationId, HeadSeqs>,
-    /// The unfinished block of the unread index to which the last message was added, with the
-    /// block's key.
+    /// The block of the unread index that is being filled, with its key. The last converted message
+    /// was added to this block.
     block: Option<(Bytes, UnreadBlock)>,
 }
 

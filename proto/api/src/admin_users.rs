@@ -117,7 +117,7 @@ pub struct UserPage {
     /// In ascending byte order of their ids.
     #[schema(max_items = 1000)]
     pub users: Vec<User>,
-    /// The `after` of the next page; null on the last page.
+    /// The value to pass as `after` to get the next page; null on the last page.
     #[schema(required)]
     pub next: Option<Name>,
 }

@@ -1,8 +1,8 @@
 //! File uploads and downloads.
 //!
-//! The server streams the bodies, and parses the headers as HTTP and the tus protocol define them.
-//! It does not use this module's types for bodies and headers to do so. They exist only to describe
-//! the bodies and headers in the OpenAPI document.
+//! The types for bodies and headers in this module exist only to describe them in the OpenAPI
+//! document. The server does not use those types: it streams the bodies, and parses the headers as
+//! HTTP and the tus protocol define them.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

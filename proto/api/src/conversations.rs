@@ -28,8 +28,8 @@ pub enum NotificationLevel {
     /// Every message.
     #[default]
     All,
-    /// Those that mention the user, by name or with `mentionAll`. A node cannot see the mentions of an
-    /// encrypted message.
+    /// The messages that mention the user, by name or with `mentionAll`. A node cannot see the
+    /// mentions of an encrypted message.
     Mentions,
     /// No message: the conversation is muted.
     None,
@@ -67,8 +67,9 @@ pub struct SetNotificationsRequest {
 #[into_params(parameter_in = Query)]
 #[serde(rename_all = "camelCase")]
 pub struct ClearHistoryQuery {
-    /// The sequence of the last message to hide; by default, that of the newest. Set it to the last message that
-    /// the user saw, so that a late or repeated request hides nothing newer.
+    /// The sequence of the last message to hide. By default, all messages up to the newest are
+    /// hidden. Set this to the last message that the user saw, so that a late or repeated request
+    /// hides nothing newer.
     #[serde(default, deserialize_with = "crate::query::number")]
     pub up_to: Option<u64>,
 }
@@ -127,8 +128,8 @@ pub struct Conversation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub avatar: Option<String>,
-    /// What the caller may currently do in this conversation, given their permissions and the
-    /// cluster's policies. Later versions may add names.
+    /// The names of the actions that the caller may currently perform in this conversation, given
+    /// their permissions and the cluster's policies. Later versions may add more names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub capabilities: Option<Vec<PermissionName>>,
@@ -148,7 +149,8 @@ pub struct Conversation {
     /// The number of messages from others that the caller has not read, since they joined. At most
     /// 1,000.
     pub unread: u64,
-    /// True if the count stopped at a limit, so that there may be more.
+    /// True if counting the unread messages stopped at a limit, so there may be more than `unread`
+    /// says.
     #[serde(default)]
     pub unread_capped: bool,
     /// How many of the counted unread messages mention the caller. Always 0 if the conversation is
@@ -237,12 +239,13 @@ pub struct UnavailableConversation {
 /// determines which of its messages count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UnreadTotal {
-    /// The sum of `unread` over the conversations at level `all`, and of `mentions` over those at level `mentions`.
+    /// The number of unread messages. A conversation with notification level `all` contributes its
+    /// `unread`, and one with level `mentions` contributes its `mentions`.
     pub messages: u64,
     /// The number of conversations that have such messages, or are marked as unread and not muted.
     pub conversations: u64,
-    /// Present and true if there may be more: a conversation's count is capped, or its shard is
-    /// unavailable.
+    /// Present and true if the real totals may be higher. That happens if a conversation's count is
+    /// capped, or its shard is unavailable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub capped: bool,
 }
@@ -284,7 +287,8 @@ pub struct ConversationQuery {
     pub q: Option<String>,
 }
 
-/// A page of conversations, most recently active first, or of their changes.
+/// A page of conversations, most recently active first. For a request with `since`, it is a page of
+/// the conversations that have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConversationPage {
     /// The conversations.
@@ -297,8 +301,8 @@ pub struct ConversationPage {
     /// Present and true if recently active conversations may be missing although they are not
     /// listed in `unavailable`.
     ///
-    /// This happens only during an upgrade from version 0.2. The changes since `token` will include
-    /// those conversations.
+    /// This happens only during an upgrade from version 0.2. A later request that passes `token` as
+    /// `since` will return those conversations.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
     /// Conversations that the caller has deleted for themselves, and in which nobody has written
@@ -317,8 +321,8 @@ pub struct ConversationPage {
     /// the caller has left it.
     #[serde(default)]
     pub removed: Vec<ConversationId>,
-    /// The `after` of the next page; null at the end. With a filter, a page before the end may be short
-    /// or empty.
+    /// The value to pass as `after` to get the next page; null at the end. With a filter, a page
+    /// before the end may be short or empty.
     #[schema(pattern = "^[0-9A-Za-z_-]+$", required)]
     pub next_after: Option<String>,
     /// Pass this as `since` to get the changes after this response.

@@ -57,8 +57,8 @@ pub struct Handshake {
     pub welcome: Base64,
     /// The MLS GroupInfo of the new epoch.
     pub group_info: Base64,
-    /// The number of the conversation's latest change that the sender's view of the membership
-    /// includes.
+    /// Identifies the membership that the sender knows: the number of the latest change of the
+    /// conversation that the sender has taken into account.
     pub change: u64,
 }
 

@@ -63,7 +63,7 @@ pub struct DeleteAccountRequest {
 pub struct Deletion {
     /// What happens to the user's messages.
     pub messages: MessagePolicy,
-    /// Whether the work in all of the user's conversations and uploads is complete.
+    /// Whether the deletion has been carried out in all of the user's conversations and uploads.
     pub finished: bool,
 }
 

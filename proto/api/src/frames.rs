@@ -25,8 +25,8 @@ pub use item::{
 /// the work that one frame can cause.
 pub const PAYLOAD_ITEMS_MAX: usize = 256;
 
-// Schema attributes accept only literals, so they repeat this value. Change them if the constant
-// changes.
+// The schema attributes cannot refer to the constant, because they accept only literals. If you
+// change the constant, change those literals too.
 const _: () = assert!(PAYLOAD_ITEMS_MAX == 256);
 
 #[cfg(test)]

@@ -127,8 +127,10 @@ pub struct RolePermissions {
     /// Defaults to the permissions of `member`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin: Option<Vec<PermissionName>>,
-    /// Roles that this version does not know. A request that has any is refused. Otherwise a
-    /// misspelt role name would be ignored, and the intended role would get the default
+    /// Collects the roles that this version does not know, so that a request with such a role can
+    /// be refused.
+    ///
+    /// If a misspelt role name were ignored instead, the intended role would get the default
     /// permissions.
     #[serde(flatten)]
     #[schema(ignore)]
@@ -314,7 +316,7 @@ pub struct GroupSummary {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub avatar: Option<String>,
-    /// When its last message was sent, or else when it was created.
+    /// When the group's last message was sent, or when the group was created if it has no message.
     pub last_activity: DateTime,
 }
 
@@ -324,7 +326,7 @@ pub struct GroupPage {
     /// In ascending byte order of their ids.
     #[schema(max_items = 1000)]
     pub groups: Vec<GroupSummary>,
-    /// The `after` of the next page; null on the last page.
+    /// The value to pass as `after` to get the next page; null on the last page.
     #[schema(required)]
     pub next: Option<Name>,
 }

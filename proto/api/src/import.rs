@@ -84,8 +84,9 @@ pub struct ImportedMembers {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 1000)]
     pub remove: Option<Vec<Name>>,
-    /// If true, the line is refused if it would readmit a user who has left or was removed, or if
-    /// it would change a group in which any message has been sent normally instead of imported.
+    /// If true, the line is refused in two cases: if it would readmit a user who has left or was
+    /// removed, or if it would change a group that has a message which was sent normally, not
+    /// imported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protect: Option<bool>,
 }

@@ -42,7 +42,8 @@ impl From<chat::KeyBackup> for KeyBackup {
 pub struct CreateKeyBackupRequest {
     /// The id of the key that will encrypt the entries.
     pub key_id: BackupKeyId,
-    /// To replace an existing backup, its key id. That backup is then deleted with all its entries.
+    /// To replace an existing backup, set this to that backup's key id. The existing backup is then
+    /// deleted with all its entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<BackupKeyId>,
 }
@@ -81,7 +82,8 @@ pub struct KeyBackupQuery {
     /// Only entries whose ids start with this. At most 160 bytes.
     #[serde(default, deserialize_with = "query::cursor")]
     pub prefix: Option<String>,
-    /// Only entries with greater ids: the `next` of the previous page.
+    /// Returns only the entries whose ids are greater than this. Pass the `next` of the previous
+    /// page.
     #[serde(default, deserialize_with = "query::cursor")]
     pub after: Option<String>,
     /// The maximum number of entries. A page of large entries has fewer.
@@ -99,7 +101,7 @@ pub struct KeyBackupPage {
     /// The entries, in ascending order of their ids.
     #[schema(max_items = 500)]
     pub entries: Vec<KeyBackupEntry>,
-    /// The `after` of the next page; `null` on the last page.
+    /// The value to pass as `after` to get the next page; `null` on the last page.
     #[schema(required = true)]
     pub next: Option<String>,
 }

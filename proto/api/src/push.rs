@@ -134,7 +134,8 @@ pub struct ReplayRequest {
 /// The notifications that will be resent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReplayRange {
-    /// The requested number, or the oldest retained one if that is higher.
+    /// The number of the first notification that will be resent. This is the requested number, or
+    /// that of the oldest retained notification if that is higher.
     pub from: u64,
     /// The number of the latest notification.
     pub last: u64,

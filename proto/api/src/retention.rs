@@ -36,7 +36,10 @@ impl From<chat::Retention> for Retention {
 }
 
 /// Sets the retention period in either `days` or `seconds`. The other field may be absent or
-/// `null`. To keep messages forever, set a field to `null` explicitly and give no period.
+/// `null`.
+///
+/// To keep messages forever, give no period, and set at least one of the two fields to `null`
+/// explicitly.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
 pub struct SetRetentionRequest {
     /// The period in days.

@@ -11,7 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-/// Lets each type be read as a `str` and be built from the listed types, using their `Display`.
+/// Implements conversions for each string type: `Deref` to `str`, and `From` for each of the listed
+/// source types. `From` uses the source's `Display`.
 macro_rules! string_conversions {
     ($($name:ident: [$($source:ty),*]),+ $(,)?) => {$(
         impl Deref for $name {

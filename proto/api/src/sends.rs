@@ -199,7 +199,8 @@ pub struct PartialMessageRequest {
 #[into_params(parameter_in = Query)]
 #[serde(rename_all = "camelCase")]
 pub struct PartialMessageQuery {
-    /// The id with which the finished message would have been sent.
+    /// The `messageId` of the partial message. It is the id with which the finished message would
+    /// have been sent.
     #[param(min_length = 1, max_length = 128)]
     pub message_id: String,
     /// The other user. Set either this or `groupId`.

@@ -29,7 +29,8 @@ pub enum Chunk {
     AssetData(Bytes),
     /// Raft log entries of shards. The entries of each group are in log order.
     Entries(Vec<ArchivedEntry>),
-    /// A part of a layer: keys in ascending order, each with its value or `None` for a tombstone.
+    /// A part of a layer, which is a sorted run of a shard's rows and tombstones. The keys are in
+    /// ascending order, each with its value or `None` for a tombstone.
     Changes(Vec<(Bytes, Option<Bytes>)>),
     /// An index that locates consecutive `Changes` chunks of a layer.
     Index(Vec<IndexEntry>),

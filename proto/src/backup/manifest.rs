@@ -78,8 +78,11 @@ pub struct GroupSection {
     pub shard: Option<ShardRows>,
 }
 
-/// The index chunks of one layer, in key order. A layer is a sorted run of rows and tombstones.
-/// Layers are listed oldest first, and the newest one that has a key decides its value.
+/// One layer of rows, given as its index chunks in key order. An index chunk lists the chunks that
+/// hold the rows.
+///
+/// A layer is a sorted run of rows and tombstones. Layers are listed oldest first, and the newest
+/// one that has a key decides that key's value.
 pub type LayerRef = Vec<ChunkRef>;
 
 /// The rows of a shard.

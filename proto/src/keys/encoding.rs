@@ -36,8 +36,8 @@ pub(super) struct Layout {
 pub(super) enum Encoding {
     /// This many bytes.
     Fixed(usize),
-    /// This many bytes, which start with a slot. If the field is the key's owner, the slot is
-    /// omitted because the key already starts with it.
+    /// A field of this many bytes, whose first bytes are a slot. If the field is the row's owner,
+    /// those bytes are omitted, because the key already starts with the same slot.
     SlotPrefixed(usize),
     /// A string followed by a terminator. The terminator lets more fields follow, and ensures that
     /// no encoded string is a prefix of another.
@@ -50,7 +50,8 @@ pub(super) enum Encoding {
 #[derive(Clone, Copy, Default)]
 pub(super) struct RawField<'a> {
     pub(super) bytes: &'a [u8],
-    /// The slot of the key, if this field is the owner.
+    /// The slot of the key, if this field is the row's owner (the conversation, user or asset that
+    /// determines the slot).
     slot: Option<u16>,
 }
 
@@ -290,7 +291,8 @@ impl RawField<'_> {
         Ok(u64::from_be_bytes(self.bytes.try_into()?))
     }
 
-    /// Returns all 16 bytes of a conversation id, restoring the slot that an owner omits.
+    /// Returns all 16 bytes of a conversation id. If the id is the row's owner, the field lacks the
+    /// id's leading slot bytes, and they are restored from the key's slot.
     fn with_slot(self) -> [u8; 16] {
         let mut id = [0; 16];
         id[..SLOT_LEN].copy_from_slice(&self.slot.unwrap_or_default().to_be_bytes());

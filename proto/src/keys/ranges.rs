@@ -32,7 +32,8 @@ prefix_ranges! {
     list_index_range = ListIndex(user: &UserId, index: ListIndex);
     /// Returns the key range of the entries of a user's list that have a tag, least recently active first.
     list_tag_range = ListTag(user: &UserId, tag: &chat::Tag);
-    /// Returns the key range of the changes of a user's list, oldest first.
+    /// Returns the key range of the rows that record when each entry of a user's conversation list
+    /// last changed, oldest change first.
     list_change_range = ListChange(user: &UserId);
     /// Returns the key range of a device's backlog rows, sorted by conversation. Each row marks a
     /// conversation in which the device has not yet confirmed everything.
@@ -111,8 +112,8 @@ pub fn user_range(user: &UserId) -> Range<Bytes> {
     KeyBuilder::new(Kind::User).field_without_suffix(user).prefix_range()
 }
 
-/// Returns [`user_range`] without the conversation list's entries and their indexes, which splits
-/// it into two ranges. Those rows are left out because their number is unbounded.
+/// Returns the two parts of [`user_range`] that lie before and after the conversation list's
+/// entries and their indexes. Those rows are left out because their number is unbounded.
 pub fn user_state_ranges(user: &UserId) -> [Range<Bytes>; 2] {
     let all = user_range(user);
     [all.start..list_entry_range(user).start, list_head(user)..all.end]

@@ -37,11 +37,11 @@ pub fn partition_len(key: &[u8]) -> usize {
     }
 }
 
-/// Returns the length of the prefix that `key` shares with the rows that are scanned together with
-/// it. The result for a key must never change.
+/// Returns the length of the prefix that `key` shares with the other rows that are read in the same
+/// scan. The result for a key must never change.
 ///
-/// Such a prefix covers either a conversation's state, its messages, its message ids or its
-/// changes, or a user's state.
+/// One such prefix covers one of the following: a conversation's state, its messages, its message
+/// ids, its changes, or a user's state.
 pub fn prefix_len(key: &[u8]) -> Option<usize> {
     if has_kind_byte(
         key,
@@ -68,8 +68,9 @@ pub fn is_history(key: &[u8]) -> bool {
     has_kind_byte(key, &[Kind::Message, Kind::MessageRef, Kind::Attachment])
 }
 
-/// Returns whether the node needs this row even to start a repair. Such rows record which replicas
-/// the node has, how far they have applied their logs, and who the node's peers are.
+/// Returns whether the node cannot even start to repair its tables without this row. Such rows
+/// record which replicas the node has, how far they have applied their logs, and who the node's
+/// peers are.
 pub fn is_vital(key: &[u8]) -> bool {
     key.starts_with(&RESERVED.to_be_bytes())
         && has_kind_byte(key, &[Kind::Applied, Kind::Installing, Kind::ClusterConfig])

@@ -122,8 +122,8 @@ codes! {
     StaleEpoch = "stale_epoch", 409, false, "The keys have changed";
     /// A member was removed, so a handshake must rotate the keys before the next message.
     RekeyDue = "rekey_due", 409, false, "The keys must be rotated first";
-    /// The sender of a handshake may have missed a member's removal; `expected` is the number of
-    /// the change that the sender must catch up to.
+    /// The sender of a handshake may not know that a member was removed. The sender must first
+    /// catch up to the conversation's change with the number `expected`.
     StaleMembers = "stale_members", 409, false, "The members have changed";
     /// The message is older than the conversation's retention period.
     MessageExpired = "message_expired", 410, false, "The message has expired";

@@ -52,8 +52,9 @@ impl From<&Refusal> for ProblemCode {
             Refusal::NoSuchDevice => ProblemCode::NoSuchDevice,
             Refusal::StaleRefresh => ProblemCode::StaleRefresh,
             Refusal::NoSuchAsset | Refusal::NoKeyBackup => ProblemCode::NotFound,
-            // A session turns `StaleGrant` into a retryable error itself, so it does not use this
-            // mapping for it. Other callers cannot retry, and see the asset as inaccessible.
+            // `StaleGrant` is reported as an inaccessible asset, because the callers that use this
+            // mapping for it cannot retry. A session is not among them: it turns `StaleGrant` into
+            // a retryable error itself.
             Refusal::AssetNotAccessible | Refusal::StaleGrant => ProblemCode::AssetNotAccessible,
             Refusal::TooManyGrants { .. } => ProblemCode::TooManyGrants,
             Refusal::QuotaExceeded { .. } => ProblemCode::QuotaExceeded,
@@ -199,8 +200,9 @@ mod tests {
         for refusal in Refusal::each() {
             let problem = Problem::from(&refusal);
             assert!(!problem.code.retryable(), "{refusal}: a refusal must not be retryable");
-            // For `LacksPermission`, the refusal's number is a bit set. The problem's detail
-            // describes it in words instead.
+            // The problem's `expected` must be the refusal's number, except for `LacksPermission`.
+            // That refusal's number is a bit set, which the problem's detail describes in words
+            // instead.
             if !matches!(refusal, Refusal::LacksPermission { .. }) {
                 assert_eq!(problem.expected.unwrap_or(0), refusal.number(), "{refusal}");
             }

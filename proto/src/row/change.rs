@@ -85,11 +85,12 @@ pub fn decode_change(
     Ok(StoredChange { change, text_source })
 }
 
-/// Removes `field` from `patch` and returns the field's own row. Returns `None` if no edit has
-/// replaced the field.
+/// Removes the edited `field` from `patch`, and returns it encoded as a row of its own. Returns
+/// `None` if no edit has replaced the field.
 ///
-/// Protobuf merges concatenated messages. To read the whole patch, concatenate these field rows
-/// with the row of the remaining patch and pass the result to [`decode_patch`].
+/// To read the whole patch again, concatenate these field rows with the row of the remaining patch,
+/// and pass the result to [`decode_patch`]. This works because protobuf merges concatenated
+/// messages.
 pub fn take_edited_field(patch: &mut MessagePatch, field: EditableField) -> Option<Bytes> {
     let mut part = MessagePatch::default();
     match field {

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::unreadable::{unreadable_from_wire, unreadable_to_wire};
 use crate::{DecodeError, change, convert, rows, wire};
 
-/// Encodes a conversation's head. It is written for every entry, so it is encoded by hand to avoid
-/// copies.
+/// Encodes a conversation's head. The head is written for every log entry of the conversation, so
+/// it is encoded by hand to avoid copies.
 pub fn encode_head(head: &ConversationHead) -> Bytes {
     let mut out = Vec::with_capacity(128);
     match &head.kind {
@@ -337,8 +337,8 @@ pub fn decode_cursor(bytes: &[u8]) -> Result<Cursor, DecodeError> {
     })
 }
 
-/// Encodes a user's record in a conversation, which holds the progress of their ended devices and
-/// their unreadable ranges.
+/// Encodes a conversation's record of one user. It holds the progress of the user's signed-out
+/// devices, and the ranges of messages that the user could not decrypt.
 pub fn encode_member_history(ended: &MemberHistory) -> Bytes {
     let row = rows::MemberHistory {
         delivered: ended.progress.delivered.0,

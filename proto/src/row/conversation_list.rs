@@ -215,8 +215,8 @@ pub fn decode_dormant_members(bytes: &[u8]) -> Result<BTreeSet<UserHash>, Decode
     Ok(hashes.iter().copied().map(UserHash::from_bytes).collect())
 }
 
-/// The activity row of a conversation that version 0.2 considers active. Inactive conversations
-/// have no such row.
+/// The row with which version 0.2 marks a conversation as active, meaning that its summaries in the
+/// members' lists may be out of date. Inactive conversations have no such row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
     /// The conversation may have changed since its summaries were written to its members' lists.

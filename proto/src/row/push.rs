@@ -119,7 +119,8 @@ pub fn decode_push_notification(bytes: &[u8]) -> Result<PushNotification, Decode
     notification_from_wire("push_notification.conversation", &row)
 }
 
-/// Encodes a push mark, the seq up to which a registration has notifications for a conversation.
+/// Encodes a push mark: the seq in a conversation up to which notifications have been created for a
+/// push registration.
 pub fn encode_push_mark(seq: Seq) -> Bytes {
     rows::PushMark { seq: seq.0 }.encode_to_vec().into()
 }

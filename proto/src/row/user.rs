@@ -35,15 +35,20 @@ pub struct Account {
     pub avatar: Option<chat::Digest>,
     /// The application's own data about the user.
     pub custom: Option<chat::CustomData>,
-    /// The newest `name` claim from a token issuer's token that was applied to the account.
+    /// The newest `name` claim that was applied to the account. Such a claim comes from a token of
+    /// an external issuer, such as an OpenID provider.
     pub issuer_name: Option<chat::IssuerName>,
     /// The devices that were most recently evicted because the user reached the device limit, each
-    /// with the time of its eviction. Lists only devices that signed in through a token issuer.
+    /// with the time of its eviction. Lists only devices that signed in with a token of an external
+    /// issuer.
     pub evicted_devices: BTreeMap<DeviceId, Timestamp>,
-    /// When the password was last changed, or a session without a refresh token last ended. An
-    /// issuer's tokens from before this time can no longer open a session.
+    /// Tokens of an external issuer that date from before this time can no longer open a session.
+    ///
+    /// It is the time of the last password change, or of the last end of a session that had no
+    /// refresh token.
     pub signed_out_at: Timestamp,
-    /// For the issuer's tokens that have no issue time, records when each was first presented.
+    /// Records when each undated token was first presented. An undated token is a token of an
+    /// external issuer that has no issue time.
     #[serde(default)]
     pub undated_tokens: UndatedTokens,
     /// The last recorded activity of each device that had any.

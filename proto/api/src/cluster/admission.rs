@@ -69,7 +69,7 @@ pub struct CreateJoinTokenRequest {
 pub struct JoinTokenResponse {
     /// The value for `synod start --join`; null in a dry run.
     pub token: Option<String>,
-    /// The id by which it is listed and revoked; null in a dry run.
+    /// The id by which the token is listed and revoked; null in a dry run.
     pub id: Option<String>,
     /// How many nodes may join with the token.
     pub uses: u32,
@@ -113,7 +113,8 @@ pub struct ClaimSecret {
     pub expires_at_ms: u64,
 }
 
-/// An operator claim or a join token that can still be used. The secret itself is not included.
+/// A secret that can still be used to register an operator (a claim) or to add a node (a join
+/// token). The secret's value is not included.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AdmissionSecret {

@@ -28,7 +28,8 @@ pub struct TraceStage {
     pub at_us: u64,
     /// The time from the first to the last occurrence.
     pub duration_us: u64,
-    /// The number of occurrences, such as deliveries to the members of a group.
+    /// How many times the stage occurred. For example, a group message is delivered to several
+    /// members.
     pub count: u32,
 }
 

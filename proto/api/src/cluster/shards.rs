@@ -278,7 +278,7 @@ pub struct RepairedShard {
     pub node: u64,
     /// What that node restarts it from.
     pub source: RepairedShardSource,
-    /// For a backup, the time after which writes are lost (RFC 3339).
+    /// If the shard restarts from a backup: the time after which its writes are lost (RFC 3339).
     pub backup_at: Option<String>,
 }
 

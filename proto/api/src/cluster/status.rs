@@ -72,7 +72,8 @@ pub struct NodeStatus {
 pub struct CertificateExpiry {
     /// What the certificate is for.
     pub kind: CertificateKind,
-    /// Whether the cluster issues or orders it. If not, the operator supplies it as a file.
+    /// Whether the cluster issues or orders the certificate. If not, the operator supplies it as a
+    /// file.
     pub managed: bool,
     /// When it became valid, in Unix milliseconds.
     pub valid_from_ms: u64,
@@ -115,7 +116,8 @@ pub struct ZoneMajority {
     pub zone: String,
     /// The groups; 0 is the metadata group.
     pub groups: Vec<u32>,
-    /// Whether the ready nodes are spread over enough zones that no zone needs to hold a majority.
+    /// Whether the zone's majority could be avoided: the ready nodes are spread over enough zones
+    /// that no zone needs to hold one.
     pub avoidable: bool,
 }
 
@@ -123,7 +125,7 @@ pub struct ZoneMajority {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStatus {
-    /// When the newest one started, in Unix milliseconds; null if there is none.
+    /// When the newest backup started, in Unix milliseconds; null if there is none.
     pub newest_at_ms: Option<u64>,
     /// The interval between scheduled backups; 0 if there are none.
     pub every_seconds: u64,
@@ -200,11 +202,12 @@ pub struct PeerStatus {
     pub silent_seconds: Option<u64>,
     /// A Raft group whose move to this node was abandoned in the last five minutes.
     pub failed_move: Option<u32>,
-    /// Whether it is drained or being decommissioned. A drain that was requested locally, on a
-    /// node's own machine, appears only in that node's own report.
+    /// Whether the node is drained or being decommissioned. A drain that was requested locally, on
+    /// a node's own machine, appears only in that node's own report.
     #[serde(default)]
     pub draining: bool,
-    /// The recent round-trip time to it, in microseconds; null if not measured.
+    /// The recent round-trip time from the reporting node to this node, in microseconds; null if
+    /// not measured.
     pub round_trip_us: Option<u64>,
 }
 
@@ -234,7 +237,7 @@ pub struct ShardStatus {
     #[serde(default)]
     pub stalled: bool,
     /// The voters that have been missing log entries for three seconds, and have stored none in
-    /// that time. Only the leader knows them.
+    /// that time. Only the group's leader can report them.
     #[serde(default)]
     pub stalled_voters: Vec<u64>,
     /// The size that the shard's leader last reported; absent for the metadata group.

@@ -96,8 +96,8 @@ pub struct MessageItem {
     pub order: Option<OrderNumber>,
     /// The message content.
     pub body: Body,
-    /// The conversations of the canonical ids in `replyTo` and `threadId`. Each must be the
-    /// message's own conversation.
+    /// The conversations that `replyTo` and `threadId` refer to, if they were given as canonical
+    /// ids. Each must be the message's own conversation.
     pub referenced_conversations: BTreeSet<ConversationId>,
 }
 
@@ -254,8 +254,8 @@ fn parse_message(fields: &mut Map<String, Value>) -> Result<MessageItem, JsonErr
     })
 }
 
-/// Takes a reference to a message, given as a seq or a canonical id. The conversation of a
-/// canonical id is added to `referenced_conversations`.
+/// Removes `field` from `fields`, and parses it as a reference to a message: a seq or a canonical
+/// id. For a canonical id, also adds its conversation to `referenced_conversations`.
 fn take_reference(
     fields: &mut Map<String, Value>,
     field: &str,
@@ -278,8 +278,8 @@ fn take_reference(
     }
 }
 
-/// Takes `custom`, whose value was replaced with its original JSON text when the frame or request
-/// was parsed.
+/// Removes and parses the field `custom`. Its value is a string that holds the field's original
+/// JSON text, which was put there when the frame or request was parsed.
 fn take_custom(fields: &mut Map<String, Value>) -> Result<Option<chat::CustomData>, JsonError> {
     let custom = take_string(fields, "custom")?.map(|text| chat::CustomData::parse(&text));
     custom.transpose().map_err(|error| JsonError::new("custom", error.to_string()))

@@ -1,8 +1,8 @@
 //! The frames that a node sends.
 //!
-//! A frame that a client has not asked for, such as a typing indicator, also has an empty
-//! `payload`. A client that supports only messages expects a `payload` in every frame, and ignores
-//! the other keys.
+//! A client that supports only messages expects a `payload` in every frame, and ignores the other
+//! keys. So a frame that the client has not asked for, such as a typing indicator, includes an
+//! empty `payload` besides its own content.
 
 use std::marker::PhantomData;
 
@@ -235,8 +235,8 @@ pub struct RejectedMessage {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 128, nullable = false)]
     message_id: Option<String>,
-    /// Always false, as are `delivered` and `read`. After `unknown_outcome` the message may still have
-    /// been stored.
+    /// Always false, as are `delivered` and `read`. If the error is `unknown_outcome`, the message
+    /// may nevertheless have been stored.
     received_server: bool,
     delivered: bool,
     read: bool,
@@ -322,7 +322,8 @@ pub struct ChangeResult {
 }
 
 impl ChangeResult {
-    /// Returns the answer to `request`: the number and time of its change, or why it has none.
+    /// Returns the answer to `request`. On success it has the number and time of the recorded
+    /// change, and otherwise the error.
     pub fn new(request: &ChangeItem, result: Result<(ChangeNumber, Timestamp), &Problem>) -> Self {
         Self {
             change_id: Some(ChangeId(request.change_id.as_str().to_owned())),
@@ -469,8 +470,10 @@ struct ReadPosition {
     sequence: u64,
 }
 
-/// Says where live delivery of some channels starts. Sent on connecting, on joining a channel, and
-/// after the connection has fallen far behind. Earlier messages are in the history.
+/// Tells the client where live delivery starts in each of the listed channels. Earlier messages
+/// must be read from the history.
+///
+/// Sent on connecting, on joining a channel, and after the connection has fallen far behind.
 #[derive(Serialize, ToSchema)]
 pub struct ChannelsFrame {
     #[schema(max_length = 64)]
@@ -488,10 +491,10 @@ impl ChannelsFrame {
     }
 }
 
-/// Tells the client that the backlog of some conversations is skipped. Sent only to a client that
-/// asked for `heads`.
+/// Tells the client that the node skips the backlog of undelivered messages in some conversations.
+/// Sent only to a client that asked for `heads`.
 ///
-/// The skipped messages are in the history, and remain unconfirmed.
+/// The skipped messages can be read from the history, and remain unconfirmed.
 #[derive(Serialize, ToSchema)]
 pub struct HeadsFrame {
     #[schema(max_length = 64)]
@@ -632,8 +635,8 @@ pub struct ChannelHead {
     pub read_sequence: u64,
 }
 
-/// Presence of watched users: first all of them, then an update whenever one goes online or
-/// offline.
+/// The presence of the watched users. The node first sends the state of all of them, and then an
+/// update whenever one goes online or offline.
 #[derive(Serialize, ToSchema)]
 pub struct PresenceFrame {
     #[schema(max_length = 64)]

@@ -152,7 +152,8 @@ fn confirmations_are_distinguished_from_messages() {
         parse_one(json!({"conversationId": text, "sequence": 3, "read": true})),
         Ok(confirm(true))
     );
-    // An item with neither content nor a flag is reported as an incomplete confirmation.
+    // An item with no message content and neither `delivered` nor `read` is reported as an
+    // incomplete confirmation.
     let nulls = json!({"conversationId": text, "sequence": 3, "messageText": null, "read": null});
     assert_eq!(error_field(nulls), "delivered");
     assert_eq!(error_field(json!({"conversationId": text, "sequence": 3})), "delivered");
@@ -192,8 +193,8 @@ fn echoing_a_delivery_with_a_flag_confirms_it() {
     };
     assert_eq!(parse_one(item("delivered")), confirm(false));
     assert_eq!(parse_one(item("read")), confirm(true));
-    // A client can confirm a change in the same way, by echoing it with a flag, even if the change
-    // has a text.
+    // A client can confirm a change in the same way, by echoing it with `delivered` set. This works
+    // even if the change has a `messageText`.
     let id = message.conversation;
     let change = json!({"conversationId": id.to_string(), "sequence": 7, "change": 2,
         "kind": "edited", "messageText": "hello", "delivered": true});
