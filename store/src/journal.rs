@@ -337,8 +337,8 @@ impl Journal {
         self.inner.shared.is_disk_critically_low()
     }
 
-    /// Releases half of the disk reserve: the disk no longer counts as low until it is critically
-    /// low. The release ends once the full reserve is free again.
+    /// Lets the node use half of the disk reserve. The disk then counts as low only once it is
+    /// critically low. This lasts until the full reserve is free again.
     pub fn release_reserve(&self) {
         self.inner.shared.reserve_released.store(true, Ordering::Relaxed);
     }
@@ -374,7 +374,7 @@ impl Journal {
     /// Marks segment `number` as corrupt. Nothing more is written to it or to older segments.
     ///
     /// Once none of these segments has live entries, the corrupt segment's file is quarantined
-    /// instead of recycled. The caller must purge the logs so that this happens.
+    /// instead of recycled. To get there, the caller must purge the groups' logs.
     pub fn quarantine_segment(&self, number: u32) {
         self.inner.shared.segments.mark_damaged(number);
     }
@@ -385,11 +385,12 @@ impl Journal {
         self.inner.shared.durable_position.lock().segment
     }
 
-    /// Advances the deletion of all journal files up to at least `segment`. This includes recycled
-    /// files, which may still contain purged entries.
+    /// Retires all journal files up to at least `segment`, so that they get deleted. This includes
+    /// recycled files, which may still contain purged entries.
     ///
-    /// The call does not block, so repeat it. Once it returns [`RetirementState::Closed`], purge
-    /// each group's log to its end. A restart cancels the retirement.
+    /// The call does not block. It only advances the retirement, so the caller must repeat it. Once
+    /// it returns [`RetirementState::Closed`], the caller must purge each group's log to its end. A
+    /// restart cancels the retirement.
     #[must_use]
     pub fn retire(&self, segment: u32) -> RetirementState {
         maintenance::retire(&self.inner.shared, segment)

@@ -263,8 +263,10 @@ pub trait Tables: Send + Sync + 'static {
     /// As [`Tables::get`].
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError>;
 
-    /// Returns a checkpoint: a snapshot of `ranges` that also provides the summaries of their rows
-    /// and can list what has changed. Returns `None` if the engine tracks neither.
+    /// Returns a checkpoint: a snapshot of `ranges` that can also report the size and checksum of
+    /// its rows (their summaries) and list which rows have changed.
+    ///
+    /// Returns `None` if the engine tracks neither summaries nor changes.
     ///
     /// The ranges must be ascending, disjoint, and consist of whole [partitions](Partition). The
     /// call does not block, but starts a flush.
@@ -277,8 +279,8 @@ pub trait Tables: Send + Sync + 'static {
         false
     }
 
-    /// Records that earlier writes replaced or removed `bytes` of content. It is only a hint for
-    /// when to compact: the engine finds erased content by itself.
+    /// Records that earlier writes replaced or removed `bytes` of content. The number only helps to
+    /// decide when to compact. The engine does not need it to find the erased content.
     fn note_erased(&self, _bytes: u64) {}
 
     /// Returns what [`Tables::compact`] would gain and cost.

@@ -355,8 +355,8 @@ fn closed_journal_rejects_writes(dir: &mut dyn TestDir) {
     assert_eq!(wait(|done| log.save_vote(Bytes::new(), done)), Err(StoreError::Closed));
 }
 
-/// Needs real threads. A segment may be removed and its file recycled between a reader's index
-/// lookup and its read.
+/// Checks that a read succeeds even if its segment is removed, and the file recycled, between the
+/// reader's index lookup and its read. This race needs real threads.
 fn reads_that_race_with_recycling_never_fail(dir: &mut dyn TestDir) {
     let config = JournalConfig { cache_bytes_per_group: 0, ..config() };
     let journal = Journal::open(dir.disk(), config).expect("opens");

@@ -296,7 +296,8 @@ fn missing_segment_is_rejected_and_named() {
 
 #[test]
 fn batches_from_another_segment_are_ignored() {
-    // Simulates stale batches of a recycled file, at exactly the offsets they were written for.
+    // Simulate a recycled file that still contains batches of its previous segment. Each stale
+    // batch is at exactly the offset at which it was originally written.
     let (disk, names) = filled_journal();
     let (name, bytes) = last_used_segment(&disk, &names);
     let old = disk.contents(&names[0]).expect("the file exists");

@@ -269,7 +269,8 @@ fn full_disk_rejects_entries_but_accepts_votes_truncations_and_purges() {
         journal = support::open(disk.clone()).expect("opens on a full disk");
         assert_eq!(state(&journal, 1).vote, Some(Bytes::from(vec![restart; 16])));
     }
-    // Purging is enough to free space; the disk is not enlarged.
+    // Check that a purge alone frees enough space for new entries. The test does not enlarge the
+    // disk.
     let log = journal.group(1);
     let upto = log.position(last - 5).expect("the entry exists");
     wait(|done| log.purge(upto, done)).expect("a full disk accepts purges");

@@ -83,8 +83,9 @@ impl CrashSimulation {
         for _ in 0..self.rng.below(200) {
             self.workload.submit_random_call(journal);
             for _ in 0..self.rng.below(3) {
-                // On a busy disk, step only if writes are queued. Maintenance then never runs, so
-                // the writer has to create segments on demand.
+                // If `busy` is set, simulate a disk that is never idle: step the journal only while
+                // writes are queued. Maintenance then never runs, so the writer has to create
+                // segments on demand.
                 if !busy || journal.stats().queued_bytes > 0 {
                     journal.step();
                 }

@@ -134,7 +134,8 @@ fn directory_cannot_be_opened_twice(variant: EngineVariant) {
 
 fn view_is_unaffected_by_later_writes(variant: EngineVariant) {
     let (_dir, tables) = open_fresh(variant);
-    // More rows than a view reads in one chunk, so that writes happen between chunks.
+    // Write more rows than a view reads in one chunk, so that the later writes fall between two
+    // chunks.
     let mut batch = Batch::new();
     for i in 0..2000 {
         batch.put(format!("k{i:05}"), format!("old {i}"));

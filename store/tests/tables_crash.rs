@@ -182,12 +182,14 @@ impl ChildWriter {
 
 impl Drop for ChildWriter {
     fn drop(&mut self) {
-        // Also runs when a check panics. Harmless if the child was already reaped.
+        // Kill the child here, so that it is also stopped when a check panics. This is harmless if
+        // the child was already reaped.
         self.kill();
     }
 }
 
-/// Deterministic delays before each crash. The child's progress at those times still varies.
+/// Generates a deterministic sequence of delays, one before each crash. How far the child gets
+/// within a delay still varies between runs.
 struct CrashDelays(u64);
 
 impl CrashDelays {
@@ -277,7 +279,8 @@ fn cut_power_repeatedly(variant: EngineVariant, real_flush: bool) -> Option<Vec<
         disk.remount().expect("mounted again");
         if let Err(violation) = checker.check(&dir, flushed) {
             if matches!(violation, Violation::Unreadable(_)) {
-                // Start over in an empty directory, as a node does before it copies from its peers.
+                // Start over in an empty directory, as a node with unusable tables does before it
+                // copies the data from its peers.
                 dir = disk.path().join(format!("node {round}"));
                 std::fs::create_dir(&dir).expect("a directory");
                 checker = CrashChecker::new(variant);

@@ -33,7 +33,8 @@ pub trait BlobDirs: Send + Sync + 'static {
 /// Subdirectories of a root directory on a real file system.
 pub struct FsBlobDirs {
     root: PathBuf,
-    /// Cache of opened directories, bounded by the number of two-character names.
+    /// Cache of opened directories. It needs no size limit, because the number of possible
+    /// two-character directory names is bounded.
     open: Mutex<BTreeMap<String, Arc<dyn Disk>>>,
 }
 

@@ -24,8 +24,10 @@ const MAGIC: &[u8; 7] = b"SYNBLOB";
 const VERSION: u8 = 1;
 const CRC_BYTES: usize = 4;
 
-/// A segment's role in its blob. The unfinished last segment of a paused write (its *tail*) is
-/// rewritten when it becomes a middle or last segment.
+/// A segment's role in its blob.
+///
+/// The unfinished last segment of a paused write is called its *tail*. When the write continues,
+/// the tail is written again, as a middle or last segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentRole {
     /// More segments follow.

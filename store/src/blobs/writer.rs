@@ -154,7 +154,8 @@ impl BlobWriter {
         };
         let file_len = usize::try_from(file.len().map_err(failed)?).unwrap_or(usize::MAX);
         let length = file_len.saturating_sub(self.codec.overhead()).min(SEGMENT_BYTES);
-        // The tail is authenticated with its segment index, so a stale one fails verification.
+        // The tail file may be left over from an earlier pause. Its tag or checksum covers its
+        // segment index, so such a stale tail fails verification and is treated as empty.
         Ok(self.codec.read_tail(&*file, self.segments, length).unwrap_or_default())
     }
 
@@ -206,7 +207,7 @@ impl BlobWriter {
     pub fn pause(&mut self) -> Result<(), StoreError> {
         self.sync()?;
         // Save the partial last segment (the tail) in a separate file, which is replaced
-        // atomically. In the main file, later appends would overwrite it.
+        // atomically. If the tail were saved in the main file, later appends would overwrite it.
         let name = tail_file_name(&self.name);
         let part = format!("{}{PARTIAL_SUFFIX}", tail_file_name(&self.name));
         let failed = |error| self.codec.io_error("write", &error);

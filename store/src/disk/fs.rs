@@ -25,8 +25,10 @@ const NETWORK_FILE_SYSTEMS: [u64; 6] = [
     0x0102_1997, // 9P
 ];
 
-/// How long a measurement of the free space is cached. Caching is needed because every append
-/// checks the free space. It is safe because no disk can fill up its reserve in so short a time.
+/// How long a measurement of the free space is cached.
+///
+/// Caching is needed because every append checks the free space. A value this old is still safe to
+/// use, because no disk can fill the space that is kept in reserve so quickly.
 const SPACE_AGE_MAX: Duration = Duration::from_millis(50);
 
 /// A directory on a real file system.

@@ -33,7 +33,8 @@ impl NodeKey {
     pub fn load(path: &Path) -> Result<Self, StoreError> {
         let file = File::open(path).map_err(|error| StoreError::io(path, error))?;
         warn_if_accessible_to_others(&file, path);
-        // One byte more than a key, so that a longer file is noticed without reading all of it.
+        // Read at most one byte more than a key has. That is enough to notice a longer file without
+        // reading all of it.
         let mut contents = Vec::with_capacity(KEY_BYTES + 1);
         file.take(KEY_BYTES as u64 + 1)
             .read_to_end(&mut contents)

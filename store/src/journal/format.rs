@@ -198,8 +198,8 @@ impl BatchHeader {
         Self::decode_for_offset(segment.get(offset..)?, salt, offset)
     }
 
-    /// Decodes the header at the start of `bytes`, provided that it was encoded for `offset`. The
-    /// bytes themselves may have been found at another offset.
+    /// Decodes the batch header at the start of `bytes`. Succeeds only if the header was encoded to
+    /// be stored at `offset`, no matter at which offset the bytes were actually found.
     pub(crate) fn decode_for_offset(
         bytes: &[u8],
         salt: Salt,

@@ -82,7 +82,8 @@ fn build_record(bytes: &mut impl Iterator<Item = u8>) -> Option<Vec<u8>> {
     let node = bytes.next()?;
     let index = bytes.next()?;
     let length = bytes.next()?;
-    // Parse the kind from an otherwise empty header. An unknown kind yields no record.
+    // Turn the `kind` byte into a record header, by putting it into otherwise empty header bytes
+    // and parsing those. If the kind is unknown, no record is built.
     let mut raw = [0; RECORD_HEADER_BYTES];
     raw[4] = kind;
     let mut header = RecordHeader::peek(&raw)?;

@@ -19,8 +19,9 @@ pub(crate) struct IndexSlot {
     pub(crate) node: u64,
     /// Location on disk. Its segment is 0 until the writer publishes it.
     pub(crate) location: RecordLocation,
-    /// The group's generation when this entry was appended. A truncation increments the generation,
-    /// so it distinguishes this entry from a truncated one with the same index.
+    /// The group's generation when this entry was appended. Each truncation increments the
+    /// generation. The value therefore distinguishes this entry from an earlier, truncated entry
+    /// with the same index.
     pub(crate) generation: u32,
     pub(crate) entry_kind: u8,
 }

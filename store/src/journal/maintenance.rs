@@ -23,11 +23,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Bytes copied forward per task, so that the copies do not delay other groups' entries for long.
 const RELOCATE_BYTES_MAX: usize = 256 << 10;
-/// Number of consecutive batches that each carry a copy of a `Dropped` record, which says that the
-/// segments before a given one are no longer needed.
+/// How many copies of a `Dropped` record are written, in consecutive batches. The record says that
+/// the segments before a given one are no longer needed.
 ///
-/// Recovery may truncate the last batch. If that batch held the only copy of the record, the
-/// removed segments would look as if they had been lost.
+/// One copy is not enough, because recovery may truncate the last batch. If that batch held the
+/// only copy, the removed segments would look as if they had been lost.
 const DROP_RECORD_COPIES: u32 = 2;
 
 /// A background task. Tasks are idempotent, so the queue is a set.
@@ -195,8 +195,8 @@ pub(crate) fn schedule_due_tasks(shared: &Arc<JournalShared>, writer: &JournalWr
         (live.oldest().unwrap_or(active.number).min(active.number), live.bytes())
     };
     // Write a `Dropped` record if old segments are no longer needed. Also write one if the active
-    // segment is retired: an idle writer moves on to a new segment only when it has something to
-    // write.
+    // segment is retired, just to give the writer something to write: an idle writer would not
+    // otherwise move on to a new segment.
     let drop_due = oldest > writer.oldest_segment || shared.segments.is_retired(active.number);
     if drop_due && !shared.maintenance.dropping.swap(true, Ordering::AcqRel) {
         write_drop_record(shared, oldest, DROP_RECORD_COPIES);

@@ -26,9 +26,10 @@ use crate::error::StoreError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of empty segments after the active one. There can be two: the writer creates one
-/// on demand, and the maintenance thread preallocates another before the writer has sealed the old
-/// segment.
+/// Maximum number of empty segments after the active one.
+///
+/// There can be two: the writer creates the next segment on demand, and the maintenance thread
+/// preallocates one more before the writer has sealed the active segment.
 const EMPTY_SEGMENTS_AHEAD_MAX: u32 = 2;
 
 /// The state from which a recovered journal continues.

@@ -90,8 +90,8 @@ impl RecoveredGroup {
         self.slots_start += purged_count as u64;
     }
 
-    /// Merges the copies into `slots` after the last record. Fails with the index of the first
-    /// entry for which no record was found.
+    /// Finishes the replay, once the last record has been read: merges `copies` into `slots`. If an
+    /// entry of the log has no record, fails with the index of the first such entry.
     pub(super) fn finish(&mut self) -> Result<(), u64> {
         let (first, end) = self.index_range();
         let older_end = if self.slots.is_empty() { end } else { self.slots_start };

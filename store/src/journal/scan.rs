@@ -16,8 +16,10 @@ const SECTOR_BYTES: usize = 512;
 pub(crate) struct BadTail {
     /// Bytes from the end of the last valid batch to the end of the last non-zero sector.
     pub(crate) bytes: usize,
-    /// Whether a sector of the batch was never written, which proves that the batch was never
-    /// synced or acknowledged. If false, it may be an acknowledged batch that was damaged later.
+    /// Whether a sector of the invalid batch at the tail was never written. If so, the batch was
+    /// certainly never synced or acknowledged.
+    ///
+    /// If false, the batch may have been acknowledged and then damaged later.
     pub(crate) is_incomplete: bool,
 }
 

@@ -50,8 +50,9 @@ pub struct SegmentScrub {
 impl SegmentScrub {
     /// Starts scrubbing the first segment with a number above `after`, if any.
     pub(crate) fn start(shared: &JournalShared, after: u32) -> Option<Self> {
-        // Read the durable position before looking up the segment. If the segment is sealed in
-        // between, it is then checked only up to that position.
+        // Read the durable position before looking up the segment. If the writer seals the segment
+        // between these two steps, the scrub checks the segment only up to the position that was
+        // read here.
         let durable = *shared.durable_position.lock();
         let next = after.checked_add(1)?;
         let segment = shared.segments.files().by_number.range(next..).next()?.1.clone();

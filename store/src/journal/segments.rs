@@ -198,7 +198,8 @@ impl SegmentSet {
         self.damaged.fetch_max(number, Ordering::AcqRel);
     }
 
-    /// Whether the segment is retired, corrupt, or older than a corrupt one.
+    /// Returns whether segment `number` must take no more writes. That is the case if it is
+    /// retired, corrupt, or older than a corrupt segment.
     pub(crate) fn is_closed_to_writes(&self, number: u32) -> bool {
         number <= self.damaged.load(Ordering::Acquire) || self.is_retired(number)
     }
@@ -208,8 +209,11 @@ impl SegmentSet {
         number <= self.retired.load(Ordering::Acquire)
     }
 
-    /// Retires all segments, the prepared one included, and deletes the spares, which still hold
-    /// old records. Only called by the maintenance thread.
+    /// Marks all existing segments for deletion (*retires* them), including the preallocated next
+    /// one. Only the maintenance thread calls this.
+    ///
+    /// It also deletes the spare files that were kept for recycling, because they still hold old
+    /// records.
     pub(crate) fn retire_all(&self) -> Result<(), StoreError> {
         let (last, spares) = {
             let mut files = self.files.lock();
@@ -412,7 +416,8 @@ impl SegmentSet {
         }
         let io_error = |error| StoreError::io_during("sync", self.disk.location(), &error);
         self.disk.sync_dir().map_err(io_error)?;
-        // A spare may be overwritten only after its rename is durable.
+        // Offer the recycled files for reuse only now, after the directory sync. A file must not be
+        // overwritten until its rename from segment to spare is durable.
         self.files.lock().spares.append(&mut spares);
         Ok(())
     }

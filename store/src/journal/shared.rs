@@ -19,8 +19,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Maximum batch size. If many calls are queued, the limit lets the first one complete without
-/// waiting until the data of all of them is written.
+/// Maximum batch size. Without a limit, the first of many queued calls could not complete until the
+/// data of all of them had been written.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Space reserved for votes, truncations and purges on a full disk; enough for thousands of them.
 const RESERVE_BYTES: u64 = 256 << 10;
@@ -46,8 +46,8 @@ pub(crate) struct JournalShared {
     pub(crate) on_work: Mutex<Option<WorkReadyHook>>,
     pub(crate) counters: WriteCounters,
     pub(crate) slow_disk_detector: SlowDiskDetector,
-    /// Whether messages may use half of the disk reserve. Reset when the full reserve is free
-    /// again.
+    /// Whether new messages may use half of the free disk space that is normally kept in reserve.
+    /// The flag is cleared once the whole reserve is free again.
     pub(crate) reserve_released: AtomicBool,
     disk: Arc<dyn Disk>,
 }
@@ -157,8 +157,10 @@ impl JournalShared {
         }))
     }
 
-    /// Makes sure that newly queued work gets done. On an inline disk, this runs the work. On a
-    /// stepped disk, it calls the work hook. With threads it does nothing, because they wake by
+    /// Makes sure that newly queued work gets done. How depends on the disk's execution mode.
+    ///
+    /// In `Inline` mode, this call runs the work itself. In `Stepped` mode, it calls the `on_work`
+    /// hook. In `Threads` mode it does nothing, because the journal's threads wake up by
     /// themselves.
     pub(crate) fn drive(self: &Arc<Self>) {
         match self.execution_mode {
@@ -292,8 +294,8 @@ impl JournalShared {
 }
 
 impl JournalShared {
-    /// Returns whether new messages should be refused. Also cancels a release of the reserve once
-    /// the full reserve is free again.
+    /// Returns whether free disk space is so low that new messages should be refused. As a side
+    /// effect, clears `reserve_released` if the whole reserve is free again.
     fn counts_as_low(&self, space: DiskSpace) -> bool {
         if !space.is_low() {
             self.reserve_released.store(false, Ordering::Relaxed);

@@ -60,9 +60,11 @@ struct DetectorState {
     /// finished.
     stalled_checks: u32,
     slow: bool,
-    /// While the disk is slow: since when its latency has been low.
+    /// The time since which the latency has been low again. Only set while the disk still counts as
+    /// slow.
     healthy_since: Option<Duration>,
-    /// When the disk last became slow or recovered, and the recovery period that applied.
+    /// The time at which the disk last became slow or recovered, and how long its latency had to
+    /// stay low to recover from that slow period. A relapse doubles the second value.
     last_slow_period: Option<(Duration, Duration)>,
 }
 

@@ -1,5 +1,7 @@
-//! Tracks the *suspect* groups, whose log may lack acknowledged records because recovery truncated
-//! a batch that may have been synced (`docs/decisions/0046-damaged-last-batch.md`).
+//! Tracks the *suspect* groups: the Raft groups whose log may be missing acknowledged records.
+//!
+//! Groups become suspect when recovery truncates a batch that may have been synced
+//! (`docs/decisions/0046-damaged-last-batch.md`).
 //!
 //! Each suspect group has an empty marker file next to the segments. A marker has no content that
 //! could be damaged. It is made durable before the truncated batch is overwritten, and stays until

@@ -22,7 +22,8 @@ use std::sync::Arc;
 /// Bytes reserved at the end of every segment for the empty batch that seals it.
 pub(crate) const SEAL_BATCH_BYTES: u64 = BATCH_HEADER_BYTES as u64;
 
-/// The write position and the group metadata as of that position. Locked by the thread that writes.
+/// The writer's state: the position of the next write, and each group's metadata as of that
+/// position. The thread that writes holds the lock on it.
 pub(crate) struct JournalWriter {
     /// The segment that receives the next batch.
     pub(crate) active: Segment,
@@ -212,8 +213,8 @@ pub(crate) fn process_batch(
     let result = match shared.fatal.first() {
         Some(first) => Err(first.to_poisoned()),
         None => writer.write_batch(shared, &mut batch).map_err(|error| match error {
-            // If the writer itself runs out of space, even the space reserved for votes,
-            // truncations and purges is used up. So a full disk is fatal here.
+            // A full disk is fatal here. If the writer itself runs out of space, then even the
+            // space reserved for votes, truncations and purges is used up.
             StoreError::Full { .. } => error.to_poisoned(),
             error => error,
         }),

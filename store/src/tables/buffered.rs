@@ -1,19 +1,21 @@
 //! A write buffer in front of a table engine, which coalesces updates to frequently changed rows.
 //!
-//! A busy conversation rewrites its head, its sender state and the applied index with every entry,
-//! and the engine would write and compact each version. Here a batch is visible immediately but
-//! stays in memory, where a later value replaces an earlier one. The buffer is drained into the
-//! engine as a single atomic batch, so a crash still leaves a prefix of the batches and
-//! [`Tables::flush`] keeps its guarantee. Unflushed batches lost in a crash are replayed from the
-//! Raft log.
+//! In a busy conversation, every log entry rewrites the same few rows: the conversation's head (its
+//! summary row), the sender's state and the applied index. Without a buffer, the engine would write
+//! and compact each version. With it, a batch is visible immediately but stays in memory, where a
+//! later value replaces an earlier one.
 //!
-//! A background thread drains the buffer and flushes the engine, so writers block only if it falls
-//! behind. A checkpoint *seals* the rows buffered so far. They reach the engine as a batch of their
-//! own, so that the engine passes through exactly the state of the checkpoint.
+//! The buffer is drained into the engine as a single atomic batch, so a crash still leaves a prefix
+//! of the batches and [`Tables::flush`] keeps its guarantee. Unflushed batches lost in a crash are
+//! replayed from the Raft log.
 //!
-//! The engine [paces its writes](super::pacer), so writing a batch takes a while. Only this buffer
-//! knows when a caller is waiting for that write, or soon will be. It is therefore the buffer that
-//! tells the engine to write at full speed.
+//! A background thread drains the buffer and flushes the engine, so writers block only if that
+//! thread falls behind. A checkpoint *seals* the rows buffered so far. They reach the engine as a
+//! batch of their own, so that the engine passes through exactly the state of the checkpoint.
+//!
+//! The engine [paces its writes](super::pacer), so writing a batch takes a while. When a caller is
+//! waiting for that write, or soon will be, the buffer tells the engine to write at full speed. The
+//! engine cannot decide this itself, because only the buffer knows about such callers.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -136,7 +138,8 @@ struct WriteBuffer {
     arena: Arena,
     /// The memory used by the rows that no drain has taken yet, in bytes.
     bytes: usize,
-    /// Rows on their way to the engine, oldest first. They stay here until they are visible there.
+    /// Rows that are being written to the engine or are waiting for that, oldest layer first. A
+    /// layer stays in this queue until its rows are visible in the engine.
     sealed: VecDeque<SealedLayer>,
     /// Suspends the engine's pacing for the rest of a drain. It is set if `active` is already half
     /// full again while the drain is still running.
@@ -246,8 +249,8 @@ impl<T: Tables> Drop for BufferedTables<T> {
         self.shared.signal.lock().stop = true;
         self.shared.signalled.notify_one();
         if let Some(drainer) = self.drainer.take() {
-            // A drain thread that panicked has already failed the tables, and there is no caller to
-            // report to.
+            // Ignore the result of the join. If the drain thread panicked, it has already marked
+            // the tables as failed, and `drop` has no caller to report an error to.
             let _ = drainer.join();
         }
     }
@@ -349,7 +352,8 @@ impl<T: Tables> BufferShared<T> {
             self.signal.lock().is_for_scans = true;
             self.request_drain();
         }
-        // Each delete can hide one of the engine's rows, so fetch that many more.
+        // Each buffered delete can hide one of the engine's rows, so fetch one extra row for each
+        // delete.
         let engine_rows_max = rows_max.saturating_add(deleted);
         let rows = self.inner.scan(range.clone(), direction, engine_rows_max)?;
         if changes.is_empty() {
@@ -365,8 +369,10 @@ impl<T: Tables> BufferShared<T> {
         })
     }
 
-    /// Flushes the engine. Flushes are serialized and none follows a failed one: the kernel reports
-    /// an fsync error only once, so the next fsync would falsely succeed.
+    /// Flushes the engine. Only one flush runs at a time, and after one has failed, no more are
+    /// attempted.
+    ///
+    /// The kernel reports an fsync error only once, so the next fsync would falsely succeed.
     fn sync(&self) -> Result<(), StoreError> {
         let _drain_guard = self.drain_lock.lock();
         self.buffer.read().check_not_poisoned()?;
@@ -435,8 +441,8 @@ impl WriteBuffer {
         let mut deletes = 0;
         for layer in self.layers() {
             let mut part = layer.range::<[u8], _>(bounds);
-            // Each delete in a newer layer can hide one row of this layer, so take that many more
-            // rows.
+            // Each delete in a newer layer can hide one row of this layer, so take one extra row
+            // for each such delete.
             let mut rows_left = rows_max.saturating_add(deletes);
             while rows_left > 0
                 && let Some((prefixed, value)) = match direction {
@@ -504,10 +510,12 @@ impl<T: Tables> Tables for BufferedTables<T> {
         if range.is_empty() || rows_max == 0 {
             return Ok(Vec::new());
         }
-        // Scan without holding the lock, so that a reader that waits for the disk or for a busy
-        // core does not delay writers. Rows that reach the engine during the scan are already in
-        // `changes`, unless a new drain has started since. In that case the result could show only
-        // part of a batch, so retry.
+        // Scan the engine without holding the buffer's lock, so that a reader that waits for the
+        // disk or for a busy core does not delay writers.
+        //
+        // A drain that is already running is harmless, because its rows are in `changes`. But if a
+        // new drain starts during the scan, it may give the engine rows that are not in `changes`.
+        // The result could then show only part of a batch, so retry.
         for _ in 0..OPTIMISTIC_SCANS_MAX {
             let buffer = self.shared.buffer.read();
             let changes = buffer.changes_in(&range, direction, rows_max);
@@ -595,8 +603,8 @@ impl<T: Tables> Tables for BufferedTables<T> {
     }
 
     fn would_block(&self) -> bool {
-        // Writers block at twice `drain_bytes`. Report true a little earlier, with a margin that is
-        // larger than one shard's batch.
+        // Writers block at twice `drain_bytes`, but return true at 1.5 times that size already. The
+        // margin between the two is larger than one shard's batch.
         self.shared.buffer.read().bytes >= self.shared.drain_bytes * 3 / 2
     }
 

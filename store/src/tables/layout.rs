@@ -29,8 +29,9 @@ pub struct RowLayout {
     pub erases: fn(&Overwrite<'_>) -> bool,
     /// Whether the key itself must be erased from the disk when its row is deleted.
     ///
-    /// A list of changes therefore cannot report the deletion by naming the key. Instead, it lists
-    /// all remaining rows that share the key's partition and the byte after the partition.
+    /// When the engine lists the rows that have changed, it cannot report such a deletion by naming
+    /// the key. Instead, it lists all remaining rows whose keys have the same partition and the
+    /// same byte after the partition's prefix.
     pub is_key_private: fn(&[u8]) -> bool,
     /// Whether this is a *history* row: part of the bulk of the data, which rarely changes, such as
     /// a message.
@@ -41,10 +42,11 @@ pub struct RowLayout {
     /// The result must never change for a key, and must be the same for all keys with one
     /// [prefix](Self::prefix_len). It may depend only on the partition and the byte after it.
     pub is_history: fn(&[u8]) -> bool,
-    /// Whether the row is vital: without it, the node cannot even start a repair. The manifest
-    /// keeps a copy of vital rows, so they must be few and small.
+    /// Whether the row is vital: without it, the node cannot even start a repair. The engine's
+    /// manifest keeps a copy of vital rows, so they must be few and small.
     ///
-    /// The result must be the same for all keys of a partition, and for the partition's prefix.
+    /// The function must return the same result for all keys of a partition, and also when it is
+    /// called with just the partition's prefix.
     pub is_vital: fn(&[u8]) -> bool,
 }
 

@@ -66,8 +66,8 @@ use super::{
 use crate::disk::{Disk, DiskSpace, DiskThread, ExecutionMode};
 use crate::{Entropy as _, StoreError, SystemEntropy};
 
-/// With this many runs, merging has fallen behind. A writer then performs merge steps itself before
-/// it adds another run.
+/// The number of runs at which merging counts as having fallen behind. From this number on, a
+/// writer performs merge steps itself before it adds another run.
 const RUNS_MAX: usize = 40;
 
 /// With fewer runs than this, merging is throttled: it pauses for at least as long as it works.
@@ -121,8 +121,8 @@ struct Writer {
     /// The manifest that is on disk. Holding it here keeps its files from being removed.
     saved: Arc<Manifest>,
     unsaved_steps: u32,
-    /// A random id that is chosen each time the tables are opened. It becomes `None` once the first
-    /// batch has recorded it in the manifest.
+    /// A random id that is chosen each time the tables are opened. The first batch records the id
+    /// in the manifest, and this field is `None` from then on.
     incarnation: Option<u64>,
 }
 
@@ -186,8 +186,8 @@ impl Tree {
         }
         let LoadedManifest { mut manifest, has_extension, are_copies_equal } =
             Manifest::load(&storage)?;
-        // The previous process may have been killed after it renamed this manifest, but before it
-        // synced the directory.
+        // Make sure that the loaded manifest is durable. The previous process may have been killed
+        // after it renamed the manifest into place, but before it synced the directory.
         storage.sync_dir()?;
         let mut file_set = FileSet::new(&storage, &names, &manifest, options)?;
         if !has_extension {
@@ -248,8 +248,8 @@ impl Tree {
         writer.file_set.remove_unused(&self.storage)
     }
 
-    /// Commits the manifest `next`. If it starts the first new generation since the tables were
-    /// opened, it also records the incarnation id.
+    /// Commits the manifest `next`. If `next` starts the first new generation since the tables were
+    /// opened, this also records `writer.incarnation` in it.
     fn commit_generation(&self, writer: &mut Writer, mut next: Manifest) -> Result<(), StoreError> {
         let is_new = next.generation > writer.saved.generation;
         let incarnation = writer.incarnation.filter(|_| is_new);
@@ -329,9 +329,11 @@ impl Tree {
         }
         let runs = runs_to_scan(&self.storage, &manifest.runs, &range)?;
         let mut rows: Vec<Row> = Vec::new();
-        // The number of tombstones seen since the last row. If there are many, their range is
-        // recorded as a *gap*, which later scans skip. A known gap that this scan skips counts as
-        // several tombstones, so that neighbouring gaps are joined.
+        // `tombstones` counts the tombstones seen since the last row. If there are many, their key
+        // range is recorded as a *gap*, which later scans skip.
+        //
+        // When this scan skips a known gap, it counts that gap as several tombstones. That way,
+        // neighbouring gaps are joined into one.
         let mut tombstones = 0;
         let record_gap = |tombstones: usize, from: Option<&Row>, to: Option<&[u8]>| {
             if tombstones >= GAP_TOMBSTONES_MIN {
@@ -373,8 +375,8 @@ impl Tree {
         Ok(rows)
     }
 
-    /// Runs `step`, and returns whether it found work. If it found none, all earlier steps are
-    /// durable on return.
+    /// Runs one compaction step, `step`, and returns whether the step found work to do. If it found
+    /// none, the results of all earlier steps are durable when this function returns.
     fn compaction_step(
         &self,
         step: impl FnOnce(&Storage, &mut FileSet, &Manifest) -> Result<Option<Manifest>, StoreError>,
@@ -411,8 +413,9 @@ impl Tree {
     /// Takes one step of a merge, and returns whether it did.
     fn merge_if_space_allows(&self) -> Result<bool, StoreError> {
         let merged = self.compaction_step(|storage, file_set, current| {
-            // A long-running read may still keep the input files of earlier steps on disk. If it
-            // does and space is low, pause, because merging further could fill the disk.
+            // Pause the merge if disk space is low and the input files of earlier steps are still
+            // on disk, which happens while a long-running read uses them. Merging further could
+            // then fill the disk.
             let keeps_old_files = file_set.ids().len() > current.files().count();
             if keeps_old_files && self.is_space_low() {
                 return Ok(None);
@@ -425,9 +428,9 @@ impl Tree {
     fn merge_until_closed(&self, woken: &Receiver<()>) {
         let mut pause = IDLE_INTERVAL;
         let (disk, pacer) = (&self.storage.disk, &self.storage.pacer);
-        // While merging is behind, keep the `Hurry` guard, which turns off pacing, between steps
-        // too. Otherwise a batch written between two steps would be paced while it holds the
-        // writer's lock, and would delay the next step.
+        // A `Hurry` guard turns off pacing. While merging is behind, `hurry` keeps that guard
+        // between steps too. Otherwise a batch written between two steps would be paced while it
+        // holds the writer's lock, and would delay the next step.
         let mut hurry;
         while woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
             let (started, rested_before) = (disk.now(), pacer.time_rested());
@@ -502,8 +505,8 @@ fn read_vital_rows(
 ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StoreError> {
     let mut rows = BTreeMap::new();
     let is_vital = |partition: &&Partition| (storage.layout.is_vital)(partition.prefix());
-    // The manifest has no copy of these rows yet, so damage to them is as bad as damage to the
-    // manifest.
+    // Report damage to a vital row as corruption, just like damage to the manifest. The manifest
+    // has no copy of these rows yet, so the table files hold the only one.
     let unrecoverable = |error| match error {
         StoreError::Damaged { file, detail } => StoreError::corrupt(file, 0, detail),
         error => error,
@@ -576,8 +579,8 @@ impl Tables for LsmTables {
     fn first_occupied(&self, range: KeyRange) -> Result<Option<Bytes>, StoreError> {
         let manifest = self.tree.current();
         if !manifest.lost.is_empty() {
-            // The summary of a partition with lost rows may be wrong, so find the first row with a
-            // real scan.
+            // The shortcut below relies on each partition's summary (its size and checksum), which
+            // may be wrong if the partition has lost rows. So find the first row with a real scan.
             return Ok(self.scan(range, Direction::Ascending, 1)?.pop().map(|(key, _)| key));
         }
         let rest = manifest.skip_empty_partitions(&self.tree.storage.layout, range);
@@ -592,7 +595,8 @@ impl Tables for LsmTables {
         let written = self.tree.write(&sorted_changes(batch));
         written.inspect_err(|error| self.tree.record_failure(error))?;
         if let Some(merger) = &self.merger {
-            // A full channel means that the thread has yet to see an earlier wake-up.
+            // Wake the merger thread. A full channel can be ignored: it means that an earlier
+            // wake-up is still waiting for the thread.
             let _ = merger.wake.try_send(());
         }
         self.tree.merge_inline(self.inline_merge_steps);

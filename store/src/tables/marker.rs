@@ -13,7 +13,8 @@ use super::lsm::MANIFEST_FILE;
 use super::version_0_1::OLD_ROWS_DIR;
 use crate::{FileLock, StoreError};
 
-/// The data format version: it covers the rows and the commands in the journal that produce them.
+/// The data format version. It covers both the format of the rows and that of the journal's
+/// commands, which produce the rows.
 const FORMAT_VERSION: u32 = 11;
 /// The format version of Synod 0.1, which this build migrates.
 const FORMAT_VERSION_OF_0_1: u32 = 9;
@@ -82,9 +83,11 @@ impl TablesDir {
         std::fs::create_dir_all(path).map_err(io)?;
         let lock = lock_dir(path)?;
         // A missing or damaged marker can be rewritten if the default engine's manifest exists,
-        // because the manifest gives the same information. Its presence shows the engine and the
-        // format, since version 0.1 and sled have no manifest at that path. It also verifies the
-        // encryption setting, since only the right key can open it.
+        // because the manifest gives the same information as the marker.
+        //
+        // The manifest's presence shows the engine and the format, since version 0.1 and sled have
+        // no manifest at that path. Opening the manifest verifies the encryption setting, since
+        // only the right key can decrypt it.
         let is_replaceable = expected.engine == Engine::Lsm
             && path.join(ROWS_DIR).join(MANIFEST_FILE).exists()
             && !path.join(OLD_ROWS_DIR).exists();

@@ -19,7 +19,8 @@ const UNFLUSHED_BATCHES_MAX: usize = 65_536;
 #[derive(Clone)]
 pub struct MemoryTables {
     shared: Arc<MemoryShared>,
-    /// The number of crashes before this handle was created. Handles from before a crash fail.
+    /// The number of simulated crashes before this handle was created. After another crash,
+    /// operations on this handle fail.
     incarnation: u64,
 }
 
@@ -30,8 +31,9 @@ struct MemoryShared {
 
 #[derive(Default)]
 struct MemoryState {
-    /// Copy-on-write: views share the map, and the first write while a view is open copies it. Keys
-    /// and values are reference-counted, so that costs about 100 ns per row.
+    /// The rows, in a copy-on-write map. Views share the map, and the first write while a view is
+    /// open copies it. Keys and values are reference-counted, so the copy costs about 100 ns per
+    /// row.
     rows: Arc<BTreeMap<Bytes, Bytes>>,
     /// The undo log of each unflushed batch, oldest first.
     unflushed: VecDeque<Vec<(Bytes, Option<Bytes>)>>,

@@ -59,8 +59,8 @@ impl Default for TablesOptions {
 impl TablesOptions {
     /// Returns the defaults with a write buffer of 26 to 38 MiB, depending on the node id.
     ///
-    /// Replicas hold the same rows. If their buffers had the same size, they would all flush and
-    /// compact at the same time, which would slow down every quorum.
+    /// The size varies because replicas write the same rows. If their buffers had the same size,
+    /// they would all flush and compact at the same time, which would slow down every quorum.
     #[must_use]
     pub fn for_node(node: u64) -> Self {
         // Gives consecutive ids very different sizes.
@@ -106,9 +106,9 @@ pub fn open_simulated_tables(
 /// whole nodes in virtual time. There are no threads, so the same calls always write the same
 /// files.
 ///
-/// The call that fills the buffer drains it, and then takes up to `merge_steps` steps of a merge. A
-/// step writes one file, so a low number leaves merges unfinished. [`Tables::compact`] fails at
-/// once if a view still reads the old files.
+/// The call that fills the buffer drains it, and then performs up to `merge_steps` steps of a
+/// merge. A step writes one file, so a low number leaves merges unfinished. If a view still reads
+/// the files that [`Tables::compact`] has replaced, that call fails at once instead of waiting.
 ///
 /// # Errors
 /// Corruption or an I/O error.

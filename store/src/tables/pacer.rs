@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 
 /// How long a writer works between two rests.
 const WORK_TIME: Duration = Duration::from_millis(1);
-/// How long a writer rests. This limits writing to a fifth of a core. Under full load on two cores,
-/// writing needs about a tenth.
+/// How long a writer sleeps after each millisecond of work. This limits writing to a fifth of a
+/// core. That is enough: under full load on two cores, writing needs about a tenth of a core.
 const REST_TIME: Duration = Duration::from_millis(4);
 
 /// Tells the writers of one engine when to rest. Clones share their state.

@@ -1,10 +1,11 @@
 //! Marks sled's tables as possibly corrupt, so that the next start verifies them.
 //!
-//! Sled detects corruption only when it reads the affected data, and would reopen the directory
-//! just to fail at the same place again. A marker file therefore tells the next process to read all
-//! rows before relying on them. The caller decides how to handle corruption.
+//! Sled detects corruption only when it reads the affected data. After a restart it would open the
+//! directory without complaint, and later fail at the same place again. A marker file therefore
+//! tells the next process to read all rows before relying on them. The caller decides how to handle
+//! corruption.
 //!
-//! The default engine needs no marker: it goes on without the damaged rows.
+//! The default engine needs no marker, because it keeps running without the damaged rows.
 
 use std::fs::File;
 use std::path::Path;

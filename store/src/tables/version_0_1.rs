@@ -18,11 +18,12 @@ use super::{Batch, Engine, KeyRange, Row, RowSummary, RowView, TablesOptions};
 use crate::stats::monotonic_now;
 use crate::{Disk as _, FsDisk, StoreError};
 
-/// The subdirectories that version 0.1 used. Only its default engine has the one for packs, which
-/// hold compressed groups of message rows.
+/// The subdirectories that version 0.1 used for rows and for *packs*. A pack is a compressed group
+/// of message rows. Only the default engine of version 0.1 has the directory for packs.
 pub(super) const OLD_ROWS_DIR: &str = "data";
 const OLD_PACKS_DIR: &str = "packs";
-/// Maximum free space required for merges, in addition to the space for the copy.
+/// The migration requires free space for the copy of the tables, plus some headroom for merges.
+/// This is the upper limit of that headroom.
 const HEADROOM_BYTES_MAX: u64 = 128 << 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -129,7 +130,8 @@ fn for_each_row(
         summary += RowSummary::of_row(&key, &value);
         if monotonic_now() >= logged_at + PROGRESS_INTERVAL {
             logged_at = monotonic_now();
-            // The keys of 0.1 start with one of 16,384 slots, so their first byte is below 64.
+            // Estimate the progress from the key's first byte. The keys of version 0.1 start with
+            // the number of one of 16,384 slots, so that byte is below 64.
             let percent = (u32::from(key[0]) * 100 / 64).min(99);
             tracing::info!(step, percent, rows = summary.rows, "migrating the tables");
         }

@@ -59,8 +59,9 @@ pub fn write_if_child() {
                 return; // The disk has failed.
             }
             let line = format!("{submitted}\n");
-            // Print the number with a single unbuffered write. Every number that the parent reads
-            // was then acknowledged, even if this process dies right afterwards.
+            // The call has been acknowledged. Print its number with a single unbuffered write, so
+            // that the parent reads only whole numbers of acknowledged calls, even if this process
+            // dies right afterwards.
             if std::io::stdout().lock().write_all(line.as_bytes()).is_ok() {
                 count.store(submitted, Ordering::Release);
             }
@@ -109,8 +110,8 @@ pub fn read_last_acknowledged(lines: impl std::io::BufRead) -> u64 {
     last
 }
 
-/// Checks that `journal` equals `base` plus a prefix of the calls generated from `seed` that
-/// includes all `acknowledged` ones. Returns the recovered state.
+/// Checks that `journal` equals the state `base` plus a prefix of the calls generated from `seed`.
+/// The prefix must include the first `acknowledged` calls. Returns the recovered state.
 pub fn check_recovered(
     journal: &Journal,
     base: &JournalModel,

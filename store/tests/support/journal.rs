@@ -34,7 +34,8 @@ pub fn config() -> JournalConfig {
 pub fn payload(group: u32, index: u64, term: u64) -> Bytes {
     let mut rng = SeededRng(u64::from(group) << 48 ^ index << 16 ^ term);
     let len = rng.below(700) as usize;
-    // Eight bytes at a time: generating single bytes took a third of the time of the longest tests.
+    // Generate eight bytes at a time. Generating them one by one took a third of the running time
+    // of the longest tests.
     let mut bytes = Vec::with_capacity(len + 8);
     while bytes.len() < len {
         bytes.extend_from_slice(&rng.next().to_le_bytes());

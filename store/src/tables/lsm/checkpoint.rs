@@ -1,5 +1,7 @@
-//! Checkpoints, which allow long reads of one fixed state of the tables. A checkpoint provides all
-//! rows, their summaries, or the changes since an earlier checkpoint.
+//! Checkpoints, which allow long reads of one fixed state of the tables.
+//!
+//! A checkpoint can provide all rows, the size and checksum (*summary*) of each partition's rows,
+//! or the changes since an earlier checkpoint.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -56,7 +58,8 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Returns the id from which a later checkpoint can list the changes.
+    /// Returns this checkpoint's id. Given this id, a later checkpoint can list what has changed
+    /// since this one.
     pub fn id(&self) -> CheckpointId {
         let generation = self.manifest.generation;
         CheckpointId {
@@ -153,11 +156,8 @@ impl Checkpoint {
         lookup::get(&self.storage, &self.manifest, key)
     }
 
-    /// Returns all that the files hold, decrypted, including replaced values and tombstones. It is
-    /// meant for checking erasure on small tables.
-    ///
-    /// # Errors
-    /// If the disk fails or the files are corrupt.
+    /// Returns every row version that the files hold, decrypted, including replaced values and
+    /// tombstones. It is meant for checking, on small tables, that content was really erased.
     pub fn stored_versions(&self) -> Result<Vec<RowChange>, StoreError> {
         let mut versions = Vec::new();
         for file in self.manifest.files() {

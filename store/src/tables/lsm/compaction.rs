@@ -27,7 +27,7 @@ use crate::tables::{Engine, KeyRange, successor_key};
 /// once more.
 const SIZE_RATIO: u64 = 2;
 /// When runs are compared by size, each counts as at least the target file size divided by this
-/// number. That keeps tiny runs from forming tiers of their own.
+/// number. Without that minimum, tiny runs would form size tiers of their own.
 const RUN_SIZE_MIN_DIVISOR: u64 = 32;
 /// A merge step ends after it has read as much data as fits in this many files, even if it dropped
 /// most of the entries.
@@ -47,8 +47,11 @@ fn runs_to_merge(runs: &[Run], run_bytes_min: u64) -> Option<usize> {
     count
 }
 
-/// Returns which kind of rows the output of a merge may hold. If any input has mixed rows, the
-/// oldest one does, because mixed runs are always the oldest. So the last (oldest) input decides.
+/// Returns which kinds of rows the output of a merge may hold: history rows (such as messages),
+/// other rows, or a mix of both.
+///
+/// It is enough to look at the last input, which is the oldest. Mixed runs are always the oldest
+/// runs, so if any input is mixed, the last one is.
 fn merged_contents(inputs: &[Run]) -> RunContents {
     inputs.last().expect("a merge has inputs").contents
 }
@@ -64,7 +67,8 @@ pub(super) fn merge_step(
 ) -> Result<Option<Manifest>, StoreError> {
     let mut next = current.clone();
     let run_bytes_min = file_set.target_bytes / RUN_SIZE_MIN_DIVISOR;
-    // Handle the history runs first, because inserting a run among the state runs shifts the
+    // The runs of history rows (such as messages) come after the runs of all other rows (the state
+    // runs). Handle the history runs first, because inserting a run among the state runs shifts the
     // positions of all later runs.
     let state_runs = next.state_runs();
     for tier in [state_runs..next.runs.len(), 0..state_runs] {
@@ -120,9 +124,11 @@ pub(super) fn clean_step(
     scope: CleaningScope,
 ) -> Result<Option<Manifest>, StoreError> {
     // Clean the oldest runs first, because a tombstone can be dropped only after the older versions
-    // that it hides are gone. This matters for the tombstone of a private key, which must itself be
-    // erased. In this order, it can be dropped when its own file is cleaned, so the new file does
-    // not need cleaning again.
+    // that it hides are gone.
+    //
+    // The order matters when the key itself must be erased from the disk (`is_key_private`),
+    // because the tombstone contains the key. With the oldest runs cleaned first, the tombstone can
+    // be dropped as soon as its own file is cleaned, so the new file does not need cleaning again.
     let found = current.runs.iter().enumerate().rev().find_map(|(position, run)| {
         Some((position, run.files.iter().position(|file| scope.includes(file))?))
     });

@@ -63,9 +63,9 @@ impl Tree {
     pub(super) fn mark_lost(&self, range: &KeyRange) -> Result<(), StoreError> {
         let _repairing = self.repair_lock.lock();
         let mut writer = self.lock_writer()?;
-        // The caller knows that these rows have missed changes. Their summaries have missed the
-        // same changes, so comparing the rows with the summaries would find no difference.
-        // Therefore skip that step and record the loss as already confirmed.
+        // Record the loss as already confirmed, without comparing the rows with their summaries.
+        // The caller knows that these rows have missed some changes. But the summaries have missed
+        // the same changes, so the comparison would find no difference.
         let (keys, contents) = (range.clone(), RunContents::Mixed);
         let lost = LostRange { keys, is_confirmed: true, contents, is_changed: true };
         self.commit_losses(&mut writer, Manifest::clone(&self.current()), vec![lost])
@@ -113,14 +113,14 @@ impl Tree {
     /// Confirms one lost range (step 3 in the module docs). Returns false if all are already
     /// confirmed.
     ///
-    /// The reads may take long, so batches are not blocked meanwhile. That is safe because a batch
-    /// changes a partition's rows and its summary in the same way, and so does not affect the
-    /// difference between them.
+    /// Reading the range's partitions may take long, so new batches can still be written meanwhile.
+    /// That is safe because a batch changes a partition's rows and its summary in the same way, and
+    /// so does not affect the difference between them.
     fn confirm_one_loss(&self) -> Result<bool, StoreError> {
         let _repairing = self.repair_lock.lock();
         let manifest = self.current();
-        // While the repair lock is held, other threads can only append to the list, so the position
-        // stays valid.
+        // `position` stays valid until the end of this function, because other threads can only
+        // append to the `lost` list while the repair lock is held.
         let Some(position) = manifest.lost.iter().position(|lost| !lost.is_confirmed) else {
             return Ok(false);
         };
@@ -136,8 +136,8 @@ impl Tree {
         drop(manifest);
         let mut writer = self.lock_writer()?;
         let mut next = Manifest::clone(&self.current());
-        // Take the list entry from the current manifest, because a batch may have changed it
-        // meanwhile.
+        // Read the `LostRange` again from the current manifest, because a batch may have changed it
+        // while the partitions were being read.
         let lost = LostRange { is_confirmed: true, ..next.lost[position].clone() };
         let confirmed = confirmed.into_iter().map(|keys| LostRange { keys, ..lost.clone() });
         next.lost.splice(position..=position, confirmed);
@@ -148,8 +148,9 @@ impl Tree {
     /// Repairs one lost range of vital rows from the manifest's copy. Returns false if there is none.
     fn restore_vital_rows(&self) -> Result<bool, StoreError> {
         let _repairing = self.repair_lock.lock();
-        // Vital rows change with every batch. So the writer lock is held below from reading the
-        // manifest's copy until the repair is committed, and no batch can come in between.
+        // Vital rows change with every batch, so no batch may be written between reading their copy
+        // in the manifest and committing the repair. The code below therefore holds the writer lock
+        // across both steps.
         let is_vital = |lost: &&LostRange| {
             lost.is_confirmed && (self.storage.layout.is_vital)(&lost.keys.start)
         };

@@ -1,6 +1,7 @@
 //! The Bloom filter that lets a lookup skip a file without reading its blocks.
 //!
-//! The bits of a key come from one hash (Kirsch and Mitzenmacher, "Less Hashing, Same Performance").
+//! All bit positions for a key are derived from a single hash (Kirsch and Mitzenmacher, "Less
+//! Hashing, Same Performance").
 
 /// The filter's size per key. Together with `PROBES`, it gives three false positives in a thousand
 /// lookups.

@@ -25,8 +25,8 @@ pub(super) struct Gaps(Mutex<GapState>);
 
 #[derive(Default)]
 struct GapState {
-    /// The generation at which the gaps are known to be empty. They are not valid for any other
-    /// generation.
+    /// The generation (batch number) at which the gaps are known to hold no rows. The gaps must not
+    /// be used for any other generation.
     generation: Generation,
     /// The end of each gap, by its start.
     ends: BTreeMap<Bytes, Bytes>,

@@ -1,8 +1,9 @@
-//! Writes a batch as two new runs: one of history rows, and one of all other rows.
+//! Writes a batch as two new sorted runs: one of history rows (such as messages), and one of all
+//! other rows.
 //!
 //! Each key is looked up first. For a new key, the lookup costs only a few filter probes. For an
-//! existing key, it yields the value that is being replaced, which is needed to keep the summaries
-//! and each file's garbage statistics up to date.
+//! existing key, it yields the value that is being replaced. That value is needed to update the
+//! partition's size and checksum (its *summary*) and each file's garbage statistics.
 //!
 //! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
@@ -55,9 +56,10 @@ pub(super) fn ingest(
             copy_vital_rows(Arc::make_mut(&mut next.vital_rows), changes);
         }
         let state = partitions.entry(partition).or_default();
-        // If more bytes have been deleted than remain in the partition, an incremental reader is
-        // better off reading the remaining rows than the tombstones. So advance the tombstone
-        // horizon, the generation up to which tombstones may be dropped.
+        // Tombstones are kept so that an incremental reader, such as a backup, learns of deletions.
+        // But if more bytes have been deleted than remain in the partition, it is cheaper for that
+        // reader to read all remaining rows instead. In that case, advance the tombstone horizon,
+        // the generation up to which tombstones may be dropped.
         if state.deleted_bytes > state.summary.bytes {
             state.tombstone_horizon = next.generation;
             state.deleted_bytes = 0;
@@ -100,8 +102,8 @@ struct BatchWriter<'a> {
     layout: &'a RowLayout,
     generation: Generation,
     lookups: Vec<RunLookup<'a>>,
-    /// The runs that `lookups` search, as copied into the next manifest. Their garbage statistics
-    /// are updated here.
+    /// The next manifest's copies of the runs that `lookups` search. Writing the batch updates the
+    /// garbage statistics in these copies.
     runs: &'a mut [Run],
     private_deletions: &'a mut Arc<BTreeMap<Vec<u8>, Generation>>,
     lost: &'a mut [LostRange],
@@ -119,9 +121,11 @@ impl BatchWriter<'_> {
         let hash = KeyHash::new(key);
         let previous = find_newest(&mut self.lookups, key, hash)?;
         let old = previous.as_ref().and_then(|(_, found)| found.entry.value);
-        // Inserting a new row only adds to the summary, which stays correct. But a replacement or a
-        // deletion inside a lost range may override a version that was lost, and that version
-        // cannot be subtracted from the summary. So mark the range as changed.
+        // If this key is inside a lost range (a range that damage has made unreadable), the change
+        // may replace or delete a version that was lost. The lost value is unknown, so it cannot be
+        // subtracted from the summary. Mark the range as changed to record that.
+        //
+        // Inserting a new row needs no mark: it only adds to the summary, which stays correct.
         if old.is_some() || new.is_none() {
             let affected = self.lost.iter_mut().filter(|lost| lost.keys.contains(key));
             affected.for_each(|lost| lost.is_changed = true);

@@ -11,8 +11,8 @@ use super::sst::Child;
 use super::storage::{Caching, Extent, Storage};
 use crate::StoreError;
 
-/// Looks up keys in one run, in ascending order. It keeps the filter and the block that it read
-/// last, so a sorted batch reads each at most once.
+/// Looks up keys in one run, in ascending order. It keeps the last filter and the last block that
+/// it read, so looking up a sorted batch of keys reads no filter or block twice.
 pub(super) struct RunLookup<'a> {
     storage: &'a Storage,
     run: &'a Run,

@@ -36,8 +36,8 @@ const HAS_LOST_RANGES: [u8; 10] = [0xff; 10];
 pub(super) struct Manifest {
     /// The generation of the latest batch.
     pub(super) generation: Generation,
-    /// A random id for each recent opening of the tables, keyed by the first generation that it
-    /// wrote.
+    /// Each time the tables are opened, they get a random id. This map holds the recent ids, each
+    /// keyed by the first generation that was written after that opening.
     ///
     /// The id distinguishes a generation from the same generation number on another node, or on a
     /// restored disk.
@@ -45,11 +45,13 @@ pub(super) struct Manifest {
     /// Newest first: the first run that has a key has its current version.
     pub(super) runs: Vec<Run>,
     pub(super) partitions: Arc<BTreeMap<Partition, PartitionState>>,
-    /// The generation in which a private key was last deleted, keyed by the key's partition prefix
-    /// plus the next byte.
+    /// The generation in which a private key was last deleted. A key is *private* if the key itself
+    /// must be erased from the disk. The map is keyed by the key's partition prefix plus the next
+    /// byte.
     ///
-    /// A private key must itself be erased from the disk, so its tombstone cannot be kept. An
-    /// incremental reader must instead read all rows with that prefix again.
+    /// The tombstone of such a key contains the key, so it cannot be kept. To learn of the
+    /// deletion, an incremental reader (such as a backup) must instead read all rows with that
+    /// prefix again.
     pub(super) private_deletions: Arc<BTreeMap<Vec<u8>, Generation>>,
     /// A copy of the [vital](RowLayout::is_vital) rows.
     #[serde(skip)]
@@ -57,8 +59,8 @@ pub(super) struct Manifest {
     /// The keys that must not be read. The ranges are in no order, and may overlap.
     #[serde(skip)]
     pub(super) lost: Vec<LostRange>,
-    /// The files whose damage caused `lost`. Nothing reads them, but they stay on disk until every
-    /// range is repaired, because they may be the last trace of some rows.
+    /// The damaged files that caused the ranges in `lost`. Nothing reads these files, but they stay
+    /// on disk until every range is repaired, because they may hold the last trace of some rows.
     #[serde(skip)]
     pub(super) damaged_files: Vec<Arc<SstFile>>,
 }
@@ -67,7 +69,8 @@ pub(super) struct Manifest {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct LostRange {
     pub(super) keys: KeyRange,
-    /// Whether the rows have been compared with their summaries, and some are indeed wrong.
+    /// Whether the range's rows have been compared with the recorded size and checksum of their
+    /// partitions, and some rows did turn out to be wrong.
     pub(super) is_confirmed: bool,
     /// The kind of run that had the block. Rows of the other kind are not affected, even if their
     /// keys are within the range.
@@ -89,8 +92,8 @@ struct Extension {
     damaged_files: Vec<Arc<SstFile>>,
 }
 
-/// Which rows a run holds. The runs of `State` come before all others, and are merged only with
-/// each other.
+/// Which kind of rows a run holds. In the manifest's list of runs, the `State` runs come before all
+/// others. They are merged only with each other.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum RunContents {
     /// All rows that are not [history](RowLayout::is_history).
@@ -123,8 +126,9 @@ impl RunContents {
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct PartitionState {
     pub(super) summary: RowSummary,
-    /// Tombstones up to this generation may be dropped. Later ones stay, even if they hide nothing,
-    /// because they tell an incremental reader what was deleted.
+    /// Tombstones written up to this generation may be dropped. Later ones stay even if they hide
+    /// no older version, because they tell an incremental reader, such as a backup, what was
+    /// deleted.
     pub(super) tombstone_horizon: Generation,
     /// The bytes of the rows that were deleted after the horizon.
     pub(super) deleted_bytes: u64,
@@ -230,7 +234,8 @@ impl Manifest {
     /// shard has been deleted, because its empty partitions may hold millions of tombstones.
     pub(super) fn skip_empty_partitions(&self, layout: &RowLayout, range: KeyRange) -> KeyRange {
         if !self.lost.is_empty() {
-            // Skip nothing, because the summary of a partition with lost rows may be wrong.
+            // Skip no partition. A partition with lost rows may have a wrong summary, so the
+            // summaries cannot be trusted to show which partitions are empty.
             return range;
         }
         let first = self

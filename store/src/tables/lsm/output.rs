@@ -13,7 +13,8 @@ use crate::tables::TablesOptions;
 
 /// The SST files in the directory.
 pub(super) struct FileSet {
-    /// A file is in use while a manifest or a scan holds it.
+    /// A weak reference to each file. A file counts as in use while a manifest or a scan holds a
+    /// strong reference to it.
     files: BTreeMap<FileId, Weak<SstFile>>,
     pub(super) next_id: FileId,
     /// A new file ends at this size before compression.

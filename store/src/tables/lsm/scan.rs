@@ -51,7 +51,8 @@ struct RunCursor<'a> {
     filter: Bytes,
 }
 
-/// Returns whether `filter` matches each key of `block` and the key's prefix, as a lookup requires.
+/// Returns whether the Bloom filter `filter` matches every key of `block`, and also each key's
+/// prefix if it has one. Lookups rely on this.
 fn is_in_filter(layout: &RowLayout, block: &Block, filter: &[u8]) -> bool {
     let passes = |key: &[u8]| KeyHash::new(key).may_be_in(filter);
     block.entries().all(|entry| passes(entry.key) && layout.prefix(entry.key).is_none_or(passes))

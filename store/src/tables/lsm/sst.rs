@@ -5,8 +5,9 @@
 //! section = data block* filter index
 //! ```
 //!
-//! The root has an entry for each section, and a section's index has one for each data block. Such
-//! an entry has the last key and the newest generation below it, and a [`Child`] as its value.
+//! The root has an index entry for each section, and a section's index has one for each data block.
+//! An index entry holds the last key and the newest generation of the section or block that it
+//! points to. Its value is a [`Child`].
 
 use std::sync::{Arc, OnceLock};
 

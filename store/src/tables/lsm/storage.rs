@@ -61,8 +61,9 @@ pub(super) enum Caching {
     Cached,
     /// Uses a block if it is cached, but does not add blocks to the cache.
     ///
-    /// This is for looking up the rows that a batch replaces. The batch's writers have just read
-    /// most of those rows, and nobody will read the old versions again.
+    /// This is for looking up the rows that a batch replaces. The code that built the batch has
+    /// just read most of those rows, so their blocks are usually cached. Caching the rest would be
+    /// useless, because nobody will read the old versions again.
     IfPresent,
     /// Bypasses the cache. This is for long scans, which would otherwise evict useful blocks, and
     /// which should notice damage on the disk.

@@ -153,7 +153,8 @@ fn verify_manifest(path: &Path) -> io::Result<()> {
 fn to_store_error(dir: &Path, error: lsm_tree::Error) -> StoreError {
     match error {
         lsm_tree::Error::Io(error) if !is_corruption(&error) => StoreError::io(dir, error),
-        // The format version was checked at open, so an unknown one means corruption.
+        // The format version was already checked when the tables were opened. If the library now
+        // reports an unknown version, the file is corrupt.
         error => StoreError::corrupt(dir, 0, error.to_string()),
     }
 }

@@ -1,5 +1,5 @@
-//! Tests the I/O cost of the engine's operations. It counts the bytes that each one reads and
-//! writes, first with little history and then with nine times as much.
+//! Tests the I/O cost of the engine's operations. The tests count the bytes that an operation reads
+//! and writes, first with few stored messages and then with nine times as many.
 
 use std::ops::Range;
 
@@ -187,7 +187,8 @@ fn scan_of_state_reads_no_file_of_history() {
     assert_eq!(traffic.read_bytes, 0);
 }
 
-/// Returns a row of state for each of 250 conversations in each of three partitions.
+/// Returns a batch with one state row (a row that is not message history) per conversation, for 250
+/// conversations in each of three partitions.
 fn state_rows(version: u8) -> Batch {
     let mut batch = Batch::new();
     for key in (0..3).flat_map(|partition| (0..250).map(move |id| vec![partition, 1, id])) {

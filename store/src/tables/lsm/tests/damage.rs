@@ -19,8 +19,8 @@ fn filled_disk(options: &TablesOptions) -> MemoryDisk {
     disk
 }
 
-/// Reads every key that was ever written. Each read must return the right value, or may fail if the
-/// key is in `lost`.
+/// Reads every key that was ever written. Each read must return the right value. Only the read of a
+/// key in `lost` is allowed to fail.
 fn assert_right_or_lost(tables: &LsmTables, rows: &Rows, lost: &[KeyRange]) {
     for RowChange { key, .. } in (0..=BATCHES).flat_map(|number| numbered_batch(number).changes) {
         match tables.get(&key) {
@@ -51,8 +51,9 @@ fn assert_repairable(disk: &MemoryDisk, options: &TablesOptions) {
     let lost = scrub(&tables).expect("salvaged");
     assert!(lost.iter().all(|range| !(LAYOUT.is_vital)(&range.start)), "{lost:?}");
     assert_right_or_lost(&tables, &rows, &lost);
-    // An older version of a row that the lost block had replaced must not become readable through
-    // merges, erasure or a restart.
+    // The lost block may have held the newest version of a row, while an older run still has an
+    // outdated version. Check that neither merges, erasure nor a restart make the outdated version
+    // readable.
     while merge_step(&tables).expect("merged") {}
     tables.compact().expect("compacted");
     let tables = try_open(&disk.power_loss(1), options).expect("intact");
@@ -194,8 +195,8 @@ fn version_0_2_reads_the_manifest_unless_a_range_is_lost() {
     assert!(as_0_2().is_err());
 }
 
-/// Returns tables whose only history file is damaged. The file had two rows, and the key of a state
-/// row lies between them.
+/// Returns tables in which the only file of history rows is damaged. That file held two rows. A
+/// third row, which is not a history row, has a key that sorts between theirs.
 fn tables_with_lost_history() -> LsmTables {
     let disk = new_disk();
     let mut batch = Batch::new();
