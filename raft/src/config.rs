@@ -135,8 +135,8 @@ impl Config {
             heartbeat_min_interval: Some(ms(self.heartbeat_interval) / 2),
             election_timeout_min: ms(self.election_timeout_min),
             election_timeout_max: ms(self.election_timeout_max),
-            // A leader that can send but not receive must stop sending heartbeats, or no other
-            // replica would ever be elected.
+            // Make a leader that gets no responses stop sending heartbeats. If a leader that can
+            // send but not receive kept sending them, no other replica would ever be elected.
             quorum_loss_probe_interval: Some(2 * ms(self.election_timeout_max)),
             enable_pre_vote: Some(true),
             // The commit index is persisted lazily, so it may be out of date after a restart. A

@@ -175,8 +175,8 @@ pub enum NetworkError {
 /// The error of operations other than proposals and reads.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The group does not run on this node. Snapshot senders match on the end of this message, so
-    /// it must not change.
+    /// The group does not run on this node. The sender of a snapshot recognizes this error by the
+    /// end of its message text, so that text must not change.
     #[error("group {0:?} is not on this node")]
     NoSuchGroup(crate::GroupId),
     /// The group is already running or starting.

@@ -168,8 +168,10 @@ impl Group {
         }
     }
 
-    /// Converts an error of the state machine. Once the group is stopped, the state machine fails
-    /// every call, so the error then only means that the group has stopped.
+    /// Converts an error of the state machine into an `Error`.
+    ///
+    /// If the group has stopped, the result is `Error::Stopped`: the state machine of a stopped
+    /// group fails every call, so its error says nothing more.
     fn stopped_or(&self, fatal: FatalError) -> Error {
         if self.0.log.is_closed() { Error::Stopped } else { fatal.into() }
     }
@@ -249,14 +251,14 @@ impl Group {
     /// keeps running. This works both for a replica with damaged rows and for one that has
     /// diverged.
     ///
-    /// During the repair, the replica hands over its leadership. It keeps voting and storing
+    /// During the repair, this replica hands over its leadership. It keeps voting and storing
     /// entries, but applies none.
     ///
-    /// Rows that the other replica cannot read either are left unchanged. The next call then asks a
-    /// different replica first.
+    /// If the other replica cannot read some of the rows either, those rows are left unchanged
+    /// here. The next call to `repair` then asks a different replica first.
     ///
     /// # Errors
-    /// If no other replica that is not [diverged](Self::set_diverged) can supply the rows. The
+    /// If no other replica that is not [diverged](Self::set_diverged) can supply the rows. This
     /// replica then continues with its old state.
     pub async fn repair(&self) -> Result<(), Error> {
         let replica = self.0.clone();

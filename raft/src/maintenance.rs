@@ -30,7 +30,8 @@ const COMPACTION_TICKS: u64 = 10;
 /// When one group is due for a snapshot, the other groups take one early if they have reached their
 /// own threshold divided by this number.
 ///
-/// The groups share the tables, so one flush serves all their snapshots.
+/// This saves flushes. A snapshot needs a flush of the tables, and all groups share the tables, so
+/// one flush serves all of these snapshots.
 const EARLY_SNAPSHOT_DIVISOR: u64 = 4;
 /// The log is purged only if at least this many entries can be removed.
 const PURGE_ENTRIES_MIN: u64 = 64;
@@ -145,9 +146,11 @@ fn transfer_to_preferred(replicas: &[Arc<Replica>], now: Instant) {
     });
 }
 
-/// Transfers leadership to a healthier voter if this node is unhealthy or its replica has diverged.
-/// Only a few groups move per tick, so that they do not all pause at once; 256 groups take less
-/// than seven seconds.
+/// Transfers a group's leadership to a healthier voter if this node is unhealthy or its replica has
+/// diverged.
+///
+/// Only a few groups move per tick, so that they do not all pause at once. At that rate, moving 256
+/// groups takes less than seven seconds.
 fn transfer_if_unhealthy(replicas: &[Arc<Replica>]) {
     let unhealthy = replicas.iter().filter(|replica| !replica.is_healthy());
     let transfers =

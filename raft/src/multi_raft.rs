@@ -175,9 +175,9 @@ impl Raft {
     /// no longer called, and RPCs are answered as for an unknown group. The group may be started
     /// again.
     ///
-    /// A group may not be running yet because [`Raft::start`] is waiting for a snapshot. That
-    /// `start` call then fails with [`Error::Stopped`], unless a snapshot transfer is already in
-    /// progress and succeeds. In any other case, stopping a group that is not running does nothing.
+    /// Stopping a group that is not running does nothing, with one exception. If [`Raft::start`] is
+    /// still waiting for a snapshot of the group, that `start` call fails with [`Error::Stopped`],
+    /// unless a snapshot transfer is already in progress and succeeds.
     pub async fn stop_group(&self, group: GroupId) {
         self.inner.rebuilding.lock().remove(&group);
         let replica = self.inner.groups.write().remove(&group);
@@ -311,9 +311,10 @@ impl Raft {
     /// Returns the running groups in which this node may have lost acknowledged entries, because
     /// the journal's last batch was damaged.
     ///
-    /// Each group maps to the voters from which this node still needs an answer before it may vote
-    /// again. An answer from the leader is enough by itself. The set is empty if the node needs no
-    /// more answers and only has to catch up.
+    /// Before this node may vote again in such a group, it asks the other voters about their logs.
+    /// Each group maps to the voters whose answer is still needed. An answer from the leader is
+    /// enough by itself. The set is empty if the node needs no more answers and only has to catch
+    /// up.
     pub fn suspect_groups(&self) -> BTreeMap<GroupId, BTreeSet<NodeId>> {
         let groups = self.inner.groups.read();
         let suspects = groups.values().filter(|replica| replica.suspect_log.is_active());

@@ -24,11 +24,12 @@ pub struct NodeHealth {
     /// Less than half of the disk reserve is free. The node accepts no commands, even as a
     /// follower, and falls behind until space is freed.
     pub critical_disk: bool,
-    /// The node is missing entries of one group and makes no progress in storing them. Only the
-    /// group's leader knows this.
+    /// The node is missing entries of the group in question, and makes no progress in storing them.
+    /// Only that group's leader knows this.
     pub stalled: bool,
-    /// The node's state of one group differs from that of the majority, or is being repaired. Not
-    /// reported by the node itself, but set per group with [`crate::Group::set_diverged`].
+    /// The node's state of the group in question differs from that of the majority, or is being
+    /// repaired. The node does not report this itself. It is set per group with
+    /// [`crate::Group::set_diverged`].
     pub diverged: bool,
     /// The node can reach fewer nodes than one of its peers can. If it led a group, clients
     /// connected to the nodes that it cannot reach could not use that group.

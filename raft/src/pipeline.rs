@@ -15,8 +15,10 @@ use tokio::time::Instant;
 /// The maximum number of requests in flight. It is also the maximum number of requests that start
 /// during one round trip.
 pub(crate) const DEPTH: u32 = 16;
-/// Requests overlap only if even the fastest recent round trip took at least this long. On a
-/// machine that is merely busy, some round trips are faster than this.
+/// Requests overlap only if even the fastest recent round trip took at least this long.
+///
+/// Using the fastest one tells a slow path from a machine that is merely busy, where some round
+/// trips are still faster than this.
 const LONG_ROUND_TRIP: Duration = Duration::from_millis(10);
 /// Controls how fast an old measurement of the fastest round trip is forgotten while round trips
 /// are short.
@@ -26,8 +28,8 @@ const LONG_ROUND_TRIP: Duration = Duration::from_millis(10);
 const SHORT_AGING_DIVISOR: u32 = 1000;
 /// Like `SHORT_AGING_DIVISOR`, but used while round trips are long.
 ///
-/// The fastest round trip is then forgotten within seconds. Otherwise, a lasting increase in the
-/// path's latency would be mistaken for queueing delay.
+/// With this divisor, the fastest round trip is forgotten within seconds. If it were remembered
+/// longer, a lasting increase in the path's latency would be mistaken for queueing delay.
 const LONG_AGING_DIVISOR: u32 = 20;
 /// The window grows after a request that took at most this much longer than the fastest round trip.
 const QUEUEING_LOW: Duration = Duration::from_millis(100);

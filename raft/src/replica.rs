@@ -150,8 +150,9 @@ impl Replica {
     /// Determines which commands the voters have disk space for.
     ///
     /// Every entry is written to all voters' disks. Ordinary commands are accepted as long as the
-    /// live voters with enough space form a quorum. So one full disk does not block the group, and
-    /// the reserve of a voter that the quorum depends on is not used up by ordinary messages.
+    /// live voters with enough space form a quorum. This has two effects. One full disk does not
+    /// block the group. And if the quorum depends on a voter that is low on space, ordinary
+    /// messages do not use up that voter's disk reserve.
     fn disk_space(&self) -> DiskSpace {
         if self.health_of(self.node).critical_disk {
             return DiskSpace::Exhausted(self.node);
@@ -166,8 +167,8 @@ impl Replica {
         }
     }
 
-    /// Returns a live voter that lacks disk space, if the live voters that have space are not a
-    /// quorum.
+    /// Checks whether the live voters that have disk space form a quorum. If they do not, returns a
+    /// live voter that lacks space.
     fn blocking_voter(&self, is_low: impl Fn(NodeHealth) -> bool) -> Option<NodeId> {
         let lacks_space = |node: NodeId| is_low(self.health_of(node));
         let voter = {

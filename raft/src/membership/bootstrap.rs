@@ -73,8 +73,8 @@ pub fn bootstrap_log(
     Ok(result?)
 }
 
-/// Returns the log position at which `node` restarts a group in a repair. `history_epoch` is the
-/// new history epoch that begins with this repair.
+/// Returns the log position at which `node` restarts a group when the cluster is repaired after a
+/// loss of quorum. `history_epoch` is the new history epoch that begins with this repair.
 ///
 /// The position's term and index are higher than any that the group can have reached before, even
 /// on nodes that are lost. Every older replica therefore accepts the restarted replica's state as

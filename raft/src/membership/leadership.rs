@@ -80,7 +80,8 @@ impl Replica {
     /// Starts campaigning in the background, unless this replica is already campaigning or its log
     /// is suspect (may lack entries that it acknowledged).
     ///
-    /// `outgoing` is a leader that is still alive but began a transfer that has not completed.
+    /// `outgoing` is set if the campaign follows a leadership transfer that did not complete. It is
+    /// the leader that began the transfer, and that is still alive.
     pub(crate) fn campaign(self: &Arc<Self>, outgoing: Option<LeaderId>) {
         if self.suspect_log.is_active() || self.leadership.campaigning.swap(true, Ordering::AcqRel)
         {
@@ -133,11 +134,12 @@ impl Replica {
         let _ = self.gate.call(self.engine.trigger().elect(true)).await;
     }
 
-    /// Campaigns in place of a transfer target that did not take over.
+    /// Campaigns after a leadership transfer whose target did not take over. This replica campaigns
+    /// as if it were that target.
     ///
     /// A normal campaign would fail, because the outgoing leader rejects pre-votes while a quorum
-    /// has recently acknowledged it. It does grant a vote request that is marked as a leadership
-    /// transfer.
+    /// has recently acknowledged it. The outgoing leader does grant a vote request that is marked
+    /// as a leadership transfer.
     async fn take_over_transfer(&self, view: &EngineView) {
         let request = TransferLeaderRequest::new(view.vote, self.node.0, None);
         // The only error is that openraft has stopped, and `watch_engine` reports that.
@@ -174,9 +176,10 @@ impl Replica {
         let _ = self.gate.call(self.engine.handle_transfer_leader(request)).await;
     }
 
-    /// Returns this replica's position in the campaign order of the live voters: by health, then
-    /// the preferred leader first, then by hash. Nodes with the same information compute the same
-    /// order.
+    /// Returns this replica's position in the order in which the live voters campaign.
+    ///
+    /// Healthier voters come first. Among equally healthy ones, the preferred leader is first, and
+    /// a hash orders the rest. Nodes with the same information compute the same order.
     fn campaign_rank(&self, view: &EngineView) -> Option<u32> {
         let mut live: Vec<_> = view.voters.iter().filter(|node| self.is_alive(**node)).collect();
         let preferred = self.preferred_leader();
@@ -184,9 +187,9 @@ impl Replica {
             (self.health_of(**node), **node != preferred, self.tiebreak_hash(**node))
         });
         let rank = live.iter().position(|node| **node == self.node)?;
-        // A node that is shutting down campaigns only after every live voter has had its turn. The
-        // other nodes may not know about the shutdown yet. They then still count this node at its
-        // usual position when they compute their own turns.
+        // A node that is shutting down campaigns last, after the turns of all live voters. Sorting
+        // it last would not be enough: the other nodes may not know about the shutdown yet, and
+        // then still count this node at its usual position when they compute their own turns.
         let rank = if self.health.load().shutting_down { live.len() } else { rank };
         u32::try_from(rank).ok()
     }

@@ -29,8 +29,8 @@ use planner::{MembershipState, MembershipStep};
 /// How long a step waits for its change to commit. Long enough for a failover and an fsync.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How to start a group that has no log on this node. If a log exists, it determines the
-/// membership.
+/// How to start a group that has no log on this node. If the group already has a log here, its
+/// membership comes from that log instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartMode {
     /// Creates the group with these initial voters. Every bootstrap node must pass the same set.

@@ -41,8 +41,8 @@ impl LogSummary {
         lost_state::is_state_lost(applied, self.purged.map(|at| at.index))
     }
 
-    /// Returns whether a snapshot at the committed position `committed` would include every entry
-    /// of this log that can ever be committed.
+    /// Returns whether a snapshot at the position `committed` could safely replace this log. That
+    /// is so if the snapshot would include every entry of this log that can ever be committed.
     pub fn is_covered_by(&self, committed: Position) -> bool {
         self.last <= Some(committed)
             && self.purged.is_none_or(|at| at == committed || at.index < committed.index)

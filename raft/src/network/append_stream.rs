@@ -36,8 +36,10 @@ pub(super) struct AppendStream<'a, S> {
     /// A request, or the rest of one, that was taken from `requests` and is waiting to be sent.
     unsent: Option<AppendEntriesRequest>,
     in_flight: VecDeque<InFlightAppend>,
-    /// Whether the replica has accepted a request of this stream. Until then, no request is sent
-    /// one-way, because the first one may be a heartbeat or a probe whose response is needed.
+    /// Whether the replica has accepted a request of this stream.
+    ///
+    /// Until it has, no request is sent one-way (without a response), because the stream's first
+    /// request may be a heartbeat or a probe whose response is needed.
     is_matched: bool,
 }
 
@@ -101,9 +103,9 @@ impl<'a, S: Stream<Item = AppendEntriesRequest> + Unpin> AppendStream<'a, S> {
         }
     }
 
-    /// Returns the time at which the unsent request may be sent, although earlier requests are
-    /// still in flight. Returns `None` if no such time is known yet and the request has to keep
-    /// waiting.
+    /// Returns the time at which the unsent request may be sent without waiting for the responses
+    /// to the requests in flight. Returns `None` if no such time is known yet, so the request has
+    /// to keep waiting.
     fn next_send_time(&self) -> Option<Instant> {
         let request = self.unsent.as_ref().filter(|_| self.is_matched)?;
         let pipeline = &self.client.pipeline;
@@ -122,9 +124,9 @@ impl<'a, S: Stream<Item = AppendEntriesRequest> + Unpin> AppendStream<'a, S> {
         let Some(mut request) = self.unsent.take() else { return };
         let before = self.bytes_in_flight();
         self.unsent = split_off(&mut request, self.client.pipeline.available_bytes(before));
-        // The first request may be a probe, for which openraft expects only one response. If it had
-        // to be split, drop the remainder and end this stream. openraft sends the rest in a new
-        // stream.
+        // The stream's first request may be a probe for the match index, and openraft expects only
+        // one response to a probe. So if that request had to be split, send only its first part,
+        // and end this stream. openraft sends the rest in a new stream.
         if !self.is_matched && self.unsent.take().is_some() {
             self.requests = None;
         }

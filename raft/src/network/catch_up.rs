@@ -33,8 +33,9 @@ const THROTTLE_DURATION_MAX: Duration = Duration::from_secs(60);
 
 /// Returns whether the leader's commit index is far beyond the last entry of `request`.
 ///
-/// `depth` is the number of entries that the group may have in flight. The threshold grows with it,
-/// because more entries in flight means that each one is smaller.
+/// `depth` is the number of entries that the group may have in flight. The threshold, which counts
+/// entries, grows with `depth`: when more entries may be in flight, each entry holds fewer
+/// commands, so the same lag spans more entries.
 pub(crate) fn is_far_behind(request: &AppendEntriesRequest, depth: u32) -> bool {
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
     let threshold = LAG_THRESHOLD_ENTRIES * u64::from(depth);
@@ -47,8 +48,10 @@ pub(crate) fn last_log_id(request: &AppendEntriesRequest) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
-/// Returns whether the other live voters may be unable to commit without `replica`. Always true
-/// during joint consensus, because the status only has the union of the two voter sets.
+/// Returns whether the other live voters may be unable to commit without `replica`.
+///
+/// During joint consensus, this is assumed to be true. The quorums cannot be computed then, because
+/// `status` has only the union of the two voter sets.
 pub(crate) fn is_needed_for_quorum(
     replica: NodeId,
     status: &GroupStatus,

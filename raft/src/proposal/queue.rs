@@ -48,7 +48,8 @@ use result::EntryResult;
 const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The longest that a deferrable command waits for another one.
 const DEFERRAL_MAX: Duration = Duration::from_millis(100);
-/// A group counts as busy once non-deferrable commands have kept arriving for this long.
+/// A group counts as busy once non-deferrable commands have kept arriving for this long. Only a
+/// busy group defers commands.
 ///
 /// A short burst does not count. A command that was deferred after such a burst would wait for
 /// another command that never comes.
@@ -245,11 +246,13 @@ impl ProposalQueue {
         let queued_at = Instant::now();
         let ends_deferral = state.update_deferral((self.is_deferrable)(&command), queued_at);
         state.queued.push_back(QueuedCommand { command, reply, queued_at });
-        // Only the first queued command needs to schedule a dispatch. When a later command arrives,
-        // either the first one has already scheduled it, or it will happen when an entry in flight
-        // completes or the leader's blank entry is applied. The exception is a command that ends a
-        // deferral. The only planned dispatch is then at the deadline of the deferred commands,
-        // which is too late for this command.
+        // Usually, only the first queued command needs to schedule a dispatch. For a later command,
+        // a dispatch is either scheduled already, or will be once an entry in flight completes or
+        // the leader's blank entry is applied.
+        //
+        // The exception is a non-deferrable command that joins deferred ones (`ends_deferral`). The
+        // only planned dispatch is then at the deadline of the deferred commands, which is too late
+        // for the new command.
         let should_dispatch = (state.queued.len() == 1 || ends_deferral)
             && (state.in_flight.is_empty() || state.next_overlap().is_some());
         drop(state);
@@ -499,8 +502,8 @@ impl ProposalQueue {
         if state.stalled {
             abandoned.extend(state.reject_queued(ProposeError::Unavailable));
         } else if state.oldest_wait_at_last_proposal() > self.limits.commit_timeout / 2 {
-            // Reject all queued commands, not only the oldest. Otherwise a newer command would
-            // overtake a rejected one.
+            // Reject all queued commands, not only the oldest. If a newer command stayed in the
+            // queue, it would overtake the older one that was rejected.
             let error = ProposeError::Overloaded { retry_after: OVERLOAD_RETRY_DELAY };
             abandoned.extend(state.reject_queued(error));
         }
@@ -544,8 +547,8 @@ impl QueueState {
         (fits && self.is_established_leader()).then_some(start)
     }
 
-    /// Returns how long the oldest queued command had already waited when the latest entry was
-    /// proposed without it.
+    /// Measures the queue's backlog: returns how long the oldest queued command had already waited
+    /// when the latest entry was proposed without it.
     ///
     /// This is zero as long as every entry takes all queued commands, however slowly the entries
     /// commit.

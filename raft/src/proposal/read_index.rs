@@ -45,7 +45,8 @@ const ROUND_PAUSE_MAX: Duration = Duration::from_millis(20);
 /// leader is dead.
 const READERS_MAX: usize = 65_536;
 
-/// A point in time within this process. Moments are ordered by a counter, so two of them never tie.
+/// A point in time within this process, which says how fresh a read must be. Moments are ordered by
+/// a counter, so two of them never tie.
 ///
 /// Suppose that a request arrives, and a moment is taken afterwards. A read for that request is
 /// then linearizable as long as it includes every write that was acknowledged before the moment.
@@ -172,19 +173,19 @@ impl Replica {
         {
             return Ok(at);
         }
-        // openraft could confirm the leadership itself, but it allows only one heartbeat in flight
-        // at a time. So let openraft answer from its lease, and use only the log id in its answer.
-        // The read does not rely on the lease, because the code below confirms the leadership with
-        // a quorum.
+        // Ask openraft only for the log id to read at, and let it answer from its leader lease. The
+        // read does not rely on that lease, because the code below confirms the leadership with a
+        // quorum. openraft could do that confirmation itself, but it allows only one heartbeat in
+        // flight at a time.
         let option = LinearizerOption::new(None, true).with_wait_timeout(ROUND_TIMEOUT);
         let at = match self.gate.call(self.engine.get_read_linearizer(option)).await {
             Ok(linearizer) => position(linearizer.read_log_id().log_id()),
             Err(error) if error.fatal().is_some() => return Err(ReadError::Stopped),
             Err(_) => return Err(ReadError::Unavailable),
         };
-        // The entry at `at` is this leader's blank entry or a later one, so this leader wrote it in
-        // its current term. The entry's term and node therefore identify the vote that a quorum
-        // must confirm.
+        // Now have a quorum confirm this leader's vote, which can be derived from `at`. The entry
+        // at `at` is this leader's blank entry or a later one, so this leader wrote it in its
+        // current term. The entry's term and node are therefore those of the vote.
         let confirmed = self.confirm_leadership(Vote::new_committed(at.term, at.node));
         match timeout(ROUND_TIMEOUT, confirmed).await {
             Ok(true) => Ok(at),

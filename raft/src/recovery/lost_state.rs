@@ -246,8 +246,8 @@ impl Replica {
             }
             return RpcResponse::Failure("behind".to_owned());
         }
-        // Do not wait for a permit. The requester will ask another replica or ask again, so
-        // requests must not queue up here.
+        // Do not wait for a permit to send a snapshot; answer "busy" instead. Requests must not
+        // queue up here, because the requester will ask another replica or ask again anyway.
         let Ok(permit) = self.group_network.snapshot_permits.clone().try_acquire_owned() else {
             return RpcResponse::Failure("busy".to_owned());
         };
@@ -267,9 +267,9 @@ impl Replica {
         let last = log_id(state.position.expect("the state machine has applied an entry"));
         self.log.holds.hold(to, last.index);
         let membership = codec::decode_membership(state.membership)?;
-        // The snapshot header needs a vote, but this replica need not be the leader and does not
-        // claim to be. The vote names the leader that wrote the last applied entry, which is
-        // committed.
+        // The snapshot header needs a vote, but this replica need not be the leader and must not
+        // claim to be. So build a vote that names the leader who wrote the last applied entry. That
+        // entry is committed.
         let vote = Vote { leader_id: last.leader_id, committed: true };
         let mut header = SnapshotHeader {
             group: self.id,

@@ -140,10 +140,10 @@ impl SuspectLogState {
         waiting.map(|progress| progress.unresponsive.clone()).unwrap_or_default()
     }
 
-    /// If the candidate's log does not reach the recovery target, rewrites the request as if that
-    /// log were empty.
+    /// Makes this replica refuse its vote to a candidate whose log does not reach the recovery
+    /// target. It does so by rewriting the request as if the candidate's log were empty.
     ///
-    /// The engine then rejects the candidate and answers with its own vote and last log id, as it
+    /// openraft then rejects the candidate and answers with its own vote and last log id, as it
     /// does for any candidate that is behind.
     pub(crate) fn filter_vote_request(&self, mut request: VoteRequest) -> VoteRequest {
         if let Some(progress) = &*self.0.lock()

@@ -83,8 +83,8 @@ impl StateMachineHandle {
         Ok(DifferingRanges { base_index: Some(index), positions })
     }
 
-    /// If a repair is in progress, lets this replica apply entries up to `index` but no further,
-    /// and waits until it has done so or cannot.
+    /// If a repair is in progress, lets this replica apply entries up to `index` but no further.
+    /// Then waits until the replica has applied `index`, or cannot get there.
     async fn catch_up_for_repair(&self, index: u64) {
         let set_limit =
             |limit| self.apply_gate.update(|gate| gate.limit = gate.limit.map(|_| limit));
@@ -101,7 +101,8 @@ impl StateMachineHandle {
     }
 
     /// Pins the replica's current state as the base for comparisons. No base is set if the replica
-    /// has no state, or if its tables keep no summaries of their rows.
+    /// has no state, or if its tables keep no row summaries (the count, size and checksum of each
+    /// slot's rows).
     async fn pin_base(self: &Arc<Self>) -> Result<(), Error> {
         self.base.release();
         let (applied, mut rows) = self.view().await?;
@@ -122,8 +123,8 @@ fn summary_from_wire(wire: RangeSummary) -> (KeyRange, RowSummary) {
     (KeyRange::new(start, end), RowSummary { rows, bytes, checksum })
 }
 
-/// Returns, for each range of whole slots, whether this replica's summary differs from the
-/// sender's. It uses the stored summaries and reads no rows.
+/// Returns, for each range of whole slots, whether this replica's rows differ from the sender's. It
+/// compares only the stored summaries (row count, size and checksum), and reads no rows.
 fn compare_slots(base: &Checkpoint, ranges: &[(KeyRange, RowSummary)]) -> Vec<bool> {
     let differs = |(range, summary): &(KeyRange, RowSummary)| {
         base.summary_of(range) != *summary || !base.lost_in(range).is_empty()
@@ -173,8 +174,9 @@ struct LeafScan {
 impl LeafScan {
     /// Returns the summary of the rows before `end`.
     ///
-    /// Gives up and returns `None` as soon as there are more than `rows_max` rows. The range may
-    /// hold millions of rows that the sender has deleted, and reading them all would be wasteful.
+    /// Gives up and returns `None` as soon as there are more than `rows_max` rows. This replica may
+    /// still have millions of rows in the range that the sender has deleted, and reading them all
+    /// would be wasteful.
     fn summarize(&mut self, end: &[u8], rows_max: u64) -> Result<Option<RowSummary>, StoreError> {
         let mut summary = RowSummary::default();
         while summary.rows <= rows_max {

@@ -45,8 +45,8 @@ const LEAF_BYTES: u64 = 4 << 10;
 /// request is answered.
 const LEAVES_PER_REQUEST: usize = 512;
 
-/// A request also takes no more leaves once they hold this many bytes of rows. Counting leaves is
-/// not enough, because a single row can be large.
+/// No more leaves are added to a comparison request once its leaves hold this many bytes of rows.
+/// Limiting the number of leaves is not enough, because a single row can be large.
 const REQUEST_ROW_BYTES: u64 = 4 << 20;
 
 /// If this replica has lost some rows of a range, it may still offer the surviving rows to a
@@ -87,9 +87,10 @@ impl GroupNetwork {
             return Ok(read_chunks(rows, self.chunk_bytes, self.threading));
         };
         if base_index != snapshot_index && checkpoint.has_outdated_summaries() {
-            // This replica's summaries are outdated, so equal summaries would not prove that the
-            // rows are equal. Fail the transfer, so that the receiver asks another replica without
-            // waiting for this one.
+            // Rows that this replica has lost may have changed since, so its summaries are
+            // outdated. A summary that equals the receiver's would then not prove that the rows are
+            // equal. Fail the transfer, so that the receiver asks another replica without waiting
+            // for this one.
             let error = FatalError::new(
                 "rows that are unreadable here may have changed after they were lost, so another \
                  replica must send this snapshot",
@@ -198,7 +199,8 @@ impl LeafReader {
     }
 
     fn next_leaf(&mut self) -> Result<Option<Leaf>, StoreError> {
-        // Compare the damaged ranges first, because the transfer ends if one of them differs.
+        // Compare the ranges with lost rows first. A difference in one of them can end the
+        // transfer, so it should be found early.
         if let Some(range) = self.damaged.pop() {
             return self.lost_leaf(&range).map(Some);
         }
@@ -297,14 +299,15 @@ impl DifferenceSender {
         Ok(readable)
     }
 
-    /// Returns the rows that a receiver lacks in a range that this replica has lost, with one leaf
-    /// for each row.
+    /// Tries to find the rows that the receiver lacks in a range that this replica has lost.
+    /// Returns one leaf for each such row.
     ///
-    /// Suppose that node 3 was away while messages 41 to 45 were sent, and that the other nodes
-    /// have both lost a block whose key range covers messages 38 to 45. They still have the last
-    /// five messages in a newer file, and node 3 has the first three. The rows that survive in a
-    /// lost range cannot be trusted by themselves. So they are sent only if they and the receiver's
-    /// rows together match the summary of the range.
+    /// Suppose that node 3 was away while messages 41 to 45 were sent. The other nodes have both
+    /// lost a block whose key range covers messages 38 to 45. They still have messages 41 to 45 in
+    /// a newer file, and node 3 has messages 38 to 40.
+    ///
+    /// The rows that survive in a lost range cannot be trusted by themselves. So they are sent only
+    /// if they and the receiver's rows together match the summary of the range.
     async fn added_rows(&self, lost: Leaf, checkpoint: Checkpoint) -> Result<Vec<Leaf>, Error> {
         let keys = lost.keys.clone();
         let read = move || Ok(checkpoint.unverified_rows_in(keys, REMAINING_BYTES_MAX)?);
@@ -350,9 +353,9 @@ impl DifferenceSender {
     /// are no leaves, so that the receiver keeps hearing from this node during a long comparison.
     fn encode(&mut self, leaves: Vec<Leaf>) -> Vec<SnapshotChunk> {
         let ranges = KeyRange::union(leaves.iter().map(|leaf| leaf.keys.clone()));
-        // The chunk of ranges counts as one row. Without that, the first part could end at
-        // offset 0. The receiver would then mistake the second part for the start of a new
-        // snapshot, and forget these ranges.
+        // Count the chunk of ranges as one row. The receiver takes row offset 0 to mean that a new
+        // snapshot starts. If the first part had only this chunk and it did not count, the second
+        // part would start at offset 0 too, and the receiver would forget these ranges.
         self.rows_sent += 1;
         let mut chunks = vec![self.chunk(codec::encode_ranges(ranges))];
         let mut rows = leaves.into_iter().filter_map(|leaf| leaf.rows).flatten().map(Ok);

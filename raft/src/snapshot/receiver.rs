@@ -4,9 +4,10 @@
 //! complete and consistent with what this replica has committed. Snapshots that would make openraft
 //! panic are refused first.
 //!
-//! openraft is told of a leader's snapshot only after it has been installed. If openraft ran the
-//! installation, it would queue it behind the entries that it is applying, and those entries may be
-//! waiting for the very rows that the snapshot brings.
+//! This module installs a leader's snapshot itself, and tells openraft about it only afterwards.
+//! Leaving the installation to openraft could deadlock: openraft would queue it behind the entries
+//! that it is applying, and those entries may be waiting for the very rows that the snapshot
+//! brings.
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
@@ -126,8 +127,8 @@ impl Replica {
                 return Err(error);
             }
         }
-        // This call only checks for conflicting histories. Its `bool` is ignored, because a repair
-        // installs a snapshot even if Raft does not need it.
+        // `needs_snapshot` is called only because it fails on conflicting histories. Its `bool` is
+        // ignored, because a repair installs a snapshot even if Raft does not need it.
         self.needs_snapshot(header).await?;
         if !self.state_machine.install(staging_id, header).await? {
             return Ok(Received::OlderThanReplica);

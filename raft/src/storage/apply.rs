@@ -146,14 +146,16 @@ impl StateMachineAdapter {
                     count
                 }
                 ApplyProgress::AlreadyInSnapshot(count) => {
-                    // Dropping the responders tells the proposers that their outcomes are unknown.
+                    // An installed snapshot already includes these entries, so they produce no
+                    // outcomes here. Dropping the responders tells the proposers that their
+                    // outcomes are unknown.
                     responders.by_ref().take(count).for_each(drop);
                     count
                 }
                 ApplyProgress::Held => {
-                    // The entries were held back. The first time, retry immediately: if this is the
-                    // group's only replica, there is no repair to wait for. From the second time
-                    // on, wait before retrying.
+                    // The apply gate held the entries back, so try again. Make the first retry
+                    // immediately, because if this is the group's only replica, there is no repair
+                    // to wait for. Wait before each later retry.
                     if std::mem::replace(&mut was_held, true) {
                         self.wait_for_retry(first.position.index).await?;
                     }

@@ -1,9 +1,9 @@
 //! Delivers log flush notifications in batches to the openraft instances of one thread.
 //!
-//! One journal fsync covers many groups and completes on the journal's thread. Suppose that this
-//! thread woke each group separately. A group would then send its response before the next group
-//! was notified. Each response would need its own network frame, and so would the peers' follow-up
-//! messages.
+//! One journal fsync covers many groups and completes on the journal's thread. Suppose that the
+//! journal's thread woke each group separately. A group would then send its response before the
+//! next group was notified. Each response would need its own network frame, and so would the peers'
+//! follow-up messages.
 //!
 //! Instead, one task on the groups' thread receives all notifications and delivers them back to
 //! back.

@@ -106,8 +106,10 @@ impl SharedLogState {
         self.sizes.lock().total
     }
 
-    /// Resets the count of bytes appended since the last snapshot. This also drops the bytes of the
-    /// few entries that are not applied yet, although the snapshot does not include them.
+    /// Resets the count of bytes appended since the last snapshot to zero.
+    ///
+    /// This is slightly inexact. The snapshot does not include the few entries that are not applied
+    /// yet, but their bytes are no longer counted either.
     pub(crate) fn snapshot_taken(&self) {
         let mut sizes = self.sizes.lock();
         sizes.at_snapshot = sizes.total;
@@ -368,10 +370,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if planted::bug(planted::Bug::VoteNotSaved) {
             return Ok(());
         }
-        // The journal's recovery may truncate the last batch. If that batch held a vote, no peer
-        // could tell this replica which candidate it voted for. So a vote in an election is written
-        // twice, in two separate batches. A committed vote only records the winner, so one copy is
-        // enough.
+        // Write a vote in an election twice, in two separate journal batches. After a crash, the
+        // journal's recovery may truncate the last batch. If that batch held the only copy of the
+        // vote, no peer could tell this replica which candidate it voted for. A committed vote only
+        // records the election's winner, so one copy is enough.
         let copies = if vote.committed { 1 } else { 2 };
         for _ in 0..copies {
             let (done, durable) = oneshot::channel();

@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 
 use crate::{AppliedState, RowReader};
 
-/// Maximum pending requests per group. It covers a running comparison plus abandoned ones whose
-/// cancellation has not been noticed yet.
+/// Maximum pending requests per group. This is enough for the request of one running comparison of
+/// replicas, plus abandoned requests whose cancellation has not been noticed yet.
 const PENDING_VIEWS_MAX: usize = 4;
 
 /// A consistent view of the rows, with the applied state that it reflects.
@@ -20,7 +20,8 @@ pub(crate) type StateView = (AppliedState, Box<dyn RowReader>);
 pub(crate) enum ViewAvailability {
     /// The replica is at exactly that index.
     Now(StateView),
-    /// The index is not applied yet. The sender is dropped if a snapshot skips past it.
+    /// The index is not applied yet, and the view will arrive on this channel. The channel is
+    /// closed without a view if a snapshot skips past the index.
     Later(oneshot::Receiver<StateView>),
     /// The replica is past that index, or too many requests are pending.
     Never,

@@ -92,13 +92,15 @@ pub trait StateMachine: Send + 'static {
     fn applied_state(&self) -> Result<AppliedState, FatalError>;
 
     /// Applies entries in order, and writes all effects and the last entry's applied state in one
-    /// atomic batch. Returns one list per entry: an outcome for each command if the entry has
-    /// `wants_outcomes` set, otherwise an empty list.
+    /// atomic batch.
+    ///
+    /// Returns one list per entry: an outcome for each command if the entry has `wants_outcomes`
+    /// set, otherwise an empty list.
     ///
     /// # Errors
-    /// If an entry needs a row that is [damaged](FatalError::is_damage), none of the entries may
-    /// have had any effect. They are passed again until the row is repaired. Any other error is a
-    /// disk failure or a violation of determinism, and the process stops.
+    /// If an entry needs a row that is [damaged](FatalError::is_damage), the call must fail without
+    /// any of the entries having an effect. The entries are passed again until the row is repaired.
+    /// Any other error is a disk failure or a violation of determinism, and the process stops.
     fn apply(&mut self, entries: Vec<CommittedEntry>) -> Result<Vec<Vec<Bytes>>, FatalError>;
 
     /// Like `apply`, but skips the commands that need a lost row.

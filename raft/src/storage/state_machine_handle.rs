@@ -172,7 +172,8 @@ impl StateMachineHandle {
         self.run_blocking(move || guarded.with(operation)).await
     }
 
-    /// Applies as many of `entries` as the gate admits. `entries` must not be empty.
+    /// Applies as many of `entries` as the apply gate allows. The gate holds entries back while the
+    /// replica is being repaired. `entries` must not be empty.
     pub(crate) async fn apply(
         self: &Arc<Self>,
         entries: &[CommittedEntry],

@@ -104,8 +104,9 @@ async fn a_leader_refills_a_damaged_tail_while_another_voter_is_down() {
     restart(&mut cluster, B).await;
     assert_recovers(&cluster, &["before", "acknowledged"]).await;
     assert_eq!(cluster.group(A, GROUP).status().term, term, "without an election");
-    // With A down, B holds the only copy of the acknowledged entry. B is no longer suspect, so the
-    // group trusts its log after a restart.
+    // Check that B's log was really restored. With A down, B holds the only copy of the
+    // acknowledged entry. B has recovered from the damage, so the group trusts its log after a
+    // restart.
     cluster.kill(A).await;
     cluster.kill(B).await;
     restart(&mut cluster, B).await;

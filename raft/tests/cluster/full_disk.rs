@@ -22,8 +22,9 @@ const DEADLINE: Duration = Duration::from_secs(10);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The size of an unrelated file that takes up space on the disk.
 ///
-/// On a disk this small, the space that is held in reserve is half of the capacity. Some commands
-/// may use half of that reserve.
+/// A node keeps some disk space in reserve. On a disk this small, the reserve is half of the
+/// capacity. Certain commands are accepted even when space is low, and may use half of that
+/// reserve.
 const FILLER_BYTES: u64 = 8 << 20;
 /// An amount of free space that counts as critically low, because it is less than half of the test
 /// disk's reserve.

@@ -97,7 +97,8 @@ async fn full_queue_rejects_commands_until_it_drains() {
     let cluster = Cluster::start(1, |config| config.propose_commands_max = 8).await;
     cluster.write(GROUP, "first").await;
     let group = cluster.group(cluster.leader(GROUP).await, GROUP);
-    // Nothing is awaited here, so on a single-threaded runtime nothing is applied in between.
+    // Fill the queue. Nothing is awaited between these submissions, so on a single-threaded runtime
+    // no command is applied before the queue is full.
     let accepted: Vec<_> = (0..8).map(|number| group.submit(command(number))).collect();
     let error = group.submit(command(8)).expect_err("the queue is full");
     assert!(matches!(error, ProposeError::Overloaded { .. }));

@@ -92,7 +92,8 @@ async fn pause_between_rounds_lets_more_readers_join() {
         eventually("a round is in flight", || async { cluster.network.calls() > before }).await;
         assert!(second.as_mut().now_or_never().is_none(), "it waits for the next round");
         first.await.expect("confirmed");
-        // The second round starts after a pause, so a reader that arrives now joins it.
+        // The second ReadIndex round starts only after a pause. A third reader that arrives during
+        // that pause therefore shares the round with the second reader.
         let (second, third) = join(second, group.ensure_linearizable()).await;
         second.and(third).expect("confirmed");
         shared += usize::from(cluster.network.calls() - before < 3 * calls_per_round);

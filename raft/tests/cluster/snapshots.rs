@@ -275,7 +275,8 @@ fn fill_disk(cluster: &Cluster, node: NodeId) -> MemoryDisk {
     let disk = cluster.disk(node).clone();
     let filler = disk.create("others").and_then(|file| file.set_len(64 << 20));
     filler.expect("the disk has space for the file");
-    // A disk this small has half of its capacity as the reserve.
+    // Leave 4 MiB free. That is far less than the node's disk reserve, which on a disk this small
+    // is half of the capacity.
     disk.set_capacity(disk.used() + (4 << 20));
     disk
 }
@@ -330,13 +331,15 @@ async fn log_is_never_purged_beyond_the_flushed_state() {
         for number in 0..120 {
             cluster.write(GROUP, &format!("{round}.{number}")).await;
         }
-        // The snapshot may lag by up to 50 entries, and the purge by 20 more.
+        // Not every entry is purged. The last snapshot may be up to 50 entries behind the end of
+        // the log, and the purge may be up to 20 entries behind the snapshot.
         let min_purged = (round as u64 + 1) * 120 - 75;
         eventually("all logs are purged", || async {
             ALL_NODES.iter().all(|node| cluster.purged_entries(*node, GROUP) >= min_purged)
         })
         .await;
-        // If the log had been purged beyond the last flush, the node could not restart.
+        // Restart each node after a power loss. If its log had been purged beyond the state
+        // machine's last flush, the node could not restart.
         for node in ALL_NODES {
             cluster.kill(node).await;
             cluster.lose_power(node, node.0);

@@ -114,8 +114,8 @@ impl MembershipState {
         MembershipStep::SetVoters(to)
     }
 
-    /// If the leader is not in `voters`, plans a transfer to one of them that already votes, is
-    /// alive and has caught up.
+    /// If the leader is not in `voters`, plans to transfer leadership to a node in `voters`. That
+    /// node must already be a voter, be alive and have caught up.
     fn transfer_if_leader_excluded(&self, voters: &NodeSet) -> Option<MembershipStep> {
         if voters.contains(&self.leader) {
             return None;
