@@ -22,8 +22,8 @@ use proto::problem::{Problem, ProblemCode};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-/// How many evicted connections may still hold their file descriptor. Beyond that, the listener
-/// pauses accepting new connections.
+/// How many evicted connections may still hold their file descriptor. If there are more, the
+/// listener pauses accepting new connections.
 const CLOSING_MAX: usize = 16;
 /// The maximum number of connections of one account that are protected from eviction. It allows
 /// three for each of the account's devices.
@@ -39,8 +39,8 @@ const SURPLUS_STALE_AFTER: Duration = Duration::from_secs(60);
 /// Decides which kind of connection is evicted when a cap is reached.
 ///
 /// While at most `cap / UNAUTHENTICATED_FRACTION` connections are unauthenticated, surplus
-/// connections are evicted first. Otherwise one account could hold nearly all connections, while
-/// new clients kept evicting each other.
+/// connections are evicted first. If unauthenticated ones always went first, one account could hold
+/// nearly all connections, while new clients kept evicting each other.
 const UNAUTHENTICATED_FRACTION: usize = 8;
 
 /// The connections of one listener. Clones share them.
@@ -109,8 +109,8 @@ impl EvictionOutcome {
 struct EvictionQueue {
     len: usize,
     by_address: BTreeMap<IpAddr, BTreeSet<u64>>,
-    /// The number of candidates and the oldest candidate of each address. The last element belongs
-    /// to the address from which to evict next.
+    /// One element per address: its number of candidates, and the id of its oldest candidate. The
+    /// set is sorted so that its last element belongs to the address from which to evict next.
     ranking: BTreeSet<(usize, Reverse<u64>)>,
 }
 
@@ -196,8 +196,8 @@ fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
 }
 
 impl Shared {
-    /// Makes space for one more connection, evicting one if necessary. The cap is that of
-    /// `address`, or the total cap for `None`.
+    /// Makes space for one more connection, evicting one if necessary. With an `address`, it
+    /// enforces the cap per address for that address. With `None`, it enforces the total cap.
     ///
     /// Returns false if the cap is reached and every connection that counts towards it is
     /// protected.
@@ -286,7 +286,8 @@ impl Admission {
         Ok(ConnectionPermit(Arc::new(PermitInner { id, outcome, shared: Arc::clone(&self.0) })))
     }
 
-    /// Waits until few enough evicted connections are still open.
+    /// Waits until the number of evicted connections that are still open is small enough to accept
+    /// another connection.
     ///
     /// The accept loop must call this. Otherwise it could open file descriptors faster than the
     /// tasks of evicted connections close theirs.

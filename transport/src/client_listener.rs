@@ -113,10 +113,11 @@ pub struct Limits {
     pub buffered_bytes_per_client_max: usize,
     /// Time allowed from the first packet to the end of the TLS or QUIC handshake.
     pub handshake_timeout: Duration,
-    /// Time allowed for the headers of a subsequent HTTP/1.1 request, on top of the idle time.
+    /// Time allowed for the headers of each HTTP/1.1 request after a connection's first, on top of
+    /// the idle time.
     pub header_timeout: Duration,
-    /// An HTTP/1.1 connection without a request for this long is closed gracefully, after at most
-    /// twice this time.
+    /// An HTTP/1.1 connection that has no request for this long is closed gracefully. The close may
+    /// come late, but at most twice this time after the last request.
     pub idle_timeout: Duration,
     /// Time allowed from the end of the handshake to the first request, or to the first stream of a
     /// QUIC connection.
@@ -259,7 +260,8 @@ pub async fn serve(
     Ok(ClientListener { address, plain_address, supervisor })
 }
 
-/// Attempts to find a port that is free for both TCP and UDP when port 0 is requested.
+/// How many attempts are made to find a port that is free for both TCP and UDP, when port 0 is
+/// requested.
 const PORT_ATTEMPTS: u32 = 32;
 
 async fn bind(

@@ -69,9 +69,10 @@ pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How soon the two ends of an idle WebSocket notice that the other is gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeepAlive {
-    /// Within [`KEEPALIVE_TIMEOUT`], at the cost of a ping every 2 s.
+    /// They notice within [`KEEPALIVE_TIMEOUT`], at the cost of a ping every 2 s.
     Fast,
-    /// Within [`SLOW_KEEPALIVE_TIMEOUT`]. It lets the radio of a phone sleep between pings.
+    /// They notice within [`SLOW_KEEPALIVE_TIMEOUT`]. This mode lets the radio of a phone sleep
+    /// between pings.
     Slow,
 }
 

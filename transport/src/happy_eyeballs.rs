@@ -6,8 +6,8 @@ use std::{io, net::SocketAddr, time::Duration};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use tokio::{net::TcpStream, time::timeout};
 
-/// Delay before the next address is tried. It is far above the round trip between nodes, and four
-/// attempts fit in the 1 s peer dial timeout.
+/// Delay before the next address is tried. It is much longer than a round trip between nodes, but
+/// short enough that four attempts fit in the 1 s timeout for dialling a peer.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Returns the first connection that succeeds. Each attempt starts when an earlier one fails, or

@@ -58,8 +58,10 @@ pub struct Client {
 struct Inner {
     tls: ClientTls,
     timeout: Duration,
-    /// One client per address and TLS server name. `reqwest` pools connections by host name, but
-    /// several nodes may share a name and the caller chooses between them.
+    /// One `reqwest` client, and so one connection pool, per address and TLS server name.
+    ///
+    /// A single client would not do, because `reqwest` pools connections by host name. Several
+    /// nodes may share a host name, and the caller must be able to choose between them.
     pools: Mutex<BTreeMap<(SocketAddr, String), reqwest::Client>>,
 }
 

@@ -18,8 +18,8 @@ use crate::admission::address_bucket;
 /// The sum of all allowances is bounded, because the number of connections is capped. Most frames
 /// and responses fit within the allowance.
 pub(crate) const ALLOWANCE_BYTES: usize = 64 << 10;
-/// Each limit has a headroom above it, for the results of work that cannot be undone. The headroom
-/// is the limit divided by this value.
+/// Determines the *headroom*: the amount by which a limit may be exceeded for the results of work
+/// that cannot be undone. The headroom is the limit divided by this value.
 const HEADROOM_DIVISOR: usize = 4;
 /// The total budget divided by this value is the limit for all unauthenticated clients together. It
 /// is also the limit for each application backend.
@@ -132,7 +132,8 @@ impl ClientMemory {
     /// Returns false if this request or connection should be refused, because its address or
     /// account holds more than its share, or the whole budget is used.
     ///
-    /// Always returns true while it holds no more than its guaranteed bytes.
+    /// Always returns true while this request or connection itself holds no more than its
+    /// guaranteed bytes.
     #[must_use]
     pub fn is_within_budget(&self) -> bool {
         self.0.as_ref().is_none_or(|charge| {
@@ -147,8 +148,9 @@ impl ClientMemory {
         MemoryReservation { memory: self.clone(), bytes: 0, uncounted_bytes: 0 }
     }
 
-    /// Returns an empty reservation for a connection's buffer. Only what exceeds
-    /// [`ALLOWANCE_BYTES`] is charged, so that an ordinary frame takes no lock.
+    /// Returns an empty reservation for a connection's buffer. Only the bytes beyond
+    /// [`ALLOWANCE_BYTES`] are charged, so that handling an ordinary frame does not have to lock
+    /// the budget.
     pub(crate) fn buffer_reservation(&self) -> MemoryReservation {
         MemoryReservation { memory: self.clone(), bytes: 0, uncounted_bytes: ALLOWANCE_BYTES }
     }

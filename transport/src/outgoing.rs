@@ -36,7 +36,8 @@ pub use pool::PooledClient;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for DNS resolution, TCP connect and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Response bytes that are read for a POST. Only short error messages are of interest.
+/// The maximum number of bytes that are read from the response to a POST. It is small because only
+/// short error messages are of interest.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// How long [`Client::send_pooled`] keeps an idle connection. Common servers close idle connections
 /// after two seconds, and a request sent at that moment would be lost.
@@ -75,7 +76,8 @@ pub struct Response {
     pub retry_after: Option<Duration>,
     /// The `Content-Type` header.
     pub content_type: Option<String>,
-    /// The `Location` header, as it was sent. A caller that follows it makes a new request, which is checked too.
+    /// The `Location` header, as the server sent it. To follow the redirect, the caller makes a new
+    /// request, whose URL then passes the same checks.
     pub location: Option<String>,
     /// The body, truncated to the size limit.
     pub body: Bytes,
@@ -140,7 +142,8 @@ pub fn check_url(url: &str, allow_plain: bool, allow_private: bool) -> Result<()
 /// Parses and checks a URL. The checks are made on the parsed [`Url`] that is later requested, so a
 /// disguised host such as `0x7f.1` has already been turned into an IP address.
 fn parse_url(url: &str, allow_plain: bool, allow_private: bool) -> Result<Url, Error> {
-    // `Uri` rejects what `Url` would silently repair, such as spaces and missing slashes.
+    // Parse the text as a `Uri` first, because `Uri` rejects what `Url` would silently repair, such
+    // as spaces and missing slashes.
     let uri: Uri = url.parse().map_err(|_| Error::InvalidUrl("is not valid"))?;
     if !matches!((uri.scheme_str(), allow_plain), (Some("https"), _) | (Some("http"), true)) {
         return Err(Error::InvalidUrl("must begin with https://"));
@@ -311,8 +314,8 @@ impl Client {
     /// Returns a builder for a client that sends every request through `proxy`, or connects
     /// directly if `proxy` is `None`.
     fn builder(&self, proxy: Option<Intercept>) -> reqwest::Result<reqwest::ClientBuilder> {
-        // With a proxy, the client resolves only the proxy's name, and the proxy may have a private
-        // address.
+        // Allow private addresses if there is a proxy. The client then resolves only the proxy's
+        // name, and a proxy is allowed to have a private address.
         let allow_private = self.0.allow_private || proxy.is_some();
         let builder = client_builder(&self.0.tls)
             .no_proxy()

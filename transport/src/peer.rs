@@ -85,8 +85,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// This node's certificate and key, and the CA that peer certificates must chain to.
     pub identity: PeerIdentity,
-    /// This node's incarnation. `None` for a process that has no persistent state and does not
-    /// vote.
+    /// Identifies this run of the node's process, from start to exit. `None` for a process that has
+    /// no persistent state and does not vote.
     pub incarnation: Option<Incarnation>,
     /// Candidate addresses (`host:port`) of the other nodes by id, most likely first.
     /// [`PeerTransport::add_peer`] adds more later.

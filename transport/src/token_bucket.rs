@@ -87,8 +87,10 @@ impl TokenBucket {
         (!debt.is_zero()).then(|| now + debt)
     }
 
-    /// Returns the time that it takes to refill `tokens`. It rounds down, so that a whole burst can
-    /// be taken one token at a time.
+    /// Returns the time that it takes to refill `tokens`.
+    ///
+    /// The result is rounded down. Otherwise the rounding errors would add up, and a caller who
+    /// takes one token at a time could not take the whole burst.
     fn refill_time(&self, tokens: f64) -> Duration {
         Duration::from_nanos((tokens * 1e9 / self.per_second as f64) as u64)
     }

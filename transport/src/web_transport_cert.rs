@@ -67,8 +67,9 @@ impl BrowserIdentity {
         if current.is_active_at(now_ms) {
             return Ok(false);
         }
-        // Normally the next certificate takes over. After a large clock jump in either direction it
-        // is not usable either, so generate a new one.
+        // Normally the next certificate replaces the current one. But after a large clock jump in
+        // either direction, the next certificate is not valid for the present time either. In that
+        // case, generate a new one.
         let current =
             if next.is_active_at(now_ms) { next } else { SelfSignedCertificate::new(now_ms)? };
         let next = SelfSignedCertificate::new(current.active_from_ms + millis(ROTATION_PERIOD))?;

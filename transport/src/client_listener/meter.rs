@@ -1,5 +1,8 @@
-//! Lets the listener's owner charge clients for the work that an HTTP connection causes outside any
-//! handler: TLS, HTTP/2 frames, drained bodies, and requests that no handler sees.
+//! Meters that let the listener's owner charge clients for the work that an HTTP connection causes
+//! outside any request handler.
+//!
+//! That work consists of TLS, HTTP/2 frames, request bodies that are read only to be discarded, and
+//! requests that no handler sees.
 
 use std::{
     fmt::Debug,

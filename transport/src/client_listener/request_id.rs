@@ -1,10 +1,11 @@
 //! Request ids and spans, which connect an HTTP response to the node's log.
 //!
-//! Every response has the header `X-Request-Id`, and every problem the same value as `request_id`.
-//! A well-formed id in the request is kept, so that a caller or a proxy can use its own.
+//! Every response has the header `X-Request-Id`. If the response is an error (a *problem*), its
+//! JSON body has the same value in the field `request_id`. If the request already has a well-formed
+//! id, that id is kept, so that a caller or a proxy can use its own.
 //!
-//! A request is handled in the span `http`. Code that fails to reach a shard fills in its fields `shard`
-//! and `peer`.
+//! A request is handled in the span `http`. Code that fails to reach a shard fills in the span's
+//! fields `shard` and `peer`.
 
 use std::time::Duration;
 

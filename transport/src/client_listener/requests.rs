@@ -116,7 +116,8 @@ impl Drop for DrainOnDrop {
     }
 }
 
-/// Discards the rest of `body`. A client that is still sending afterwards may miss the response.
+/// Reads and discards the rest of `body`, for at most `DRAIN_TIMEOUT`. A client that is still
+/// sending after that may miss the response.
 async fn drain(mut body: TimeoutBody, _request: Arc<OpenRequest>) {
     let discard = async { while let Some(Ok(_)) = body.frame().await {} };
     let _ = timeout(DRAIN_TIMEOUT, discard).await;

@@ -20,7 +20,7 @@ use proto::problem::ProblemCode;
 use super::{requests::OpenRequest, websocket_upgrade::retry_response};
 use crate::memory_budget::MemoryReservation;
 
-/// How many bytes are handed to hyper at a time. It takes no more until they are written.
+/// How many bytes are handed to hyper at a time. Hyper takes no more until it has written them.
 ///
 /// A response up to this size needs no memory charge of its own, because the charge for its request
 /// covers it.
@@ -29,10 +29,11 @@ const WRITE_CHUNK_BYTES: usize = 16 << 10;
 /// buffers one chunk at a time.
 pub const BODY_CHUNK_BYTES_MAX: usize = 256 << 10;
 
-/// Charges `response` to the memory budget, or replaces it with a problem if it does not fit.
+/// Charges `response` to the memory budget, or replaces it with an error if it does not fit.
 ///
-/// The error code `overloaded` promises that the request had no effect, but at this point the
-/// handler has already run. So only a request with a safe method (RFC 9110, 9.2.1) gets that code.
+/// Which error depends on the request's method, because the handler has already run at this point.
+/// The code `overloaded` promises that the request had no effect, so only a request with a safe
+/// method (RFC 9110, 9.2.1) gets it.
 ///
 /// The response to any other method may use the headroom above the budget's normal limit. If that
 /// is exhausted too, the response is replaced with `unknown_outcome`.
@@ -96,8 +97,9 @@ impl hyper::body::Body for ReservedBody {
                 end => return Poll::Ready(end),
             }
         }
-        // Only a body of known length is split into small chunks. A body of unknown length keeps
-        // the charge for one chunk until it ends, so its chunks can be handed over whole.
+        // Split only a body of known length into small chunks. A body of unknown length stays
+        // charged for one full-size chunk until it ends, so its chunks can be handed to hyper
+        // whole.
         let bytes = self.unsent.len().min(self.remaining.map_or(usize::MAX, |_| WRITE_CHUNK_BYTES));
         self.remaining = self.remaining.map(|length| length.saturating_sub(bytes));
         Poll::Ready(Some(Ok(Frame::data(self.unsent.split_to(bytes)))))

@@ -60,8 +60,8 @@ const H2_SEND_BYTES_MAX: usize = 64 << 10;
 const H2_PING_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for the answer to an HTTP/2 ping.
 ///
-/// The timeout is long because a ping is queued behind everything that a proxy has buffered, and
-/// hyper accepts no other traffic as a sign of life. The timeout is long enough to transfer a
+/// The timeout must be long, because a ping is queued behind everything that a proxy has buffered,
+/// and hyper accepts no other traffic as a sign of life. This value is enough to transfer a
 /// browser's whole flow control window of 6 MiB at 64 kbit/s.
 const H2_PING_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Limit of unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`).
@@ -364,8 +364,8 @@ enum TimeoutPhase {
     FirstRequest,
     /// Requests have arrived, and the idle timeout applies.
     Active,
-    /// Only hyper's own timeouts apply: the connection is HTTP/2, or closes after its last
-    /// response.
+    /// Only hyper's own timeouts apply. This is the phase of an HTTP/2 connection, and of a
+    /// connection that will close after its last response.
     Unmonitored,
     /// Open requests must finish within the shutdown timeout.
     ShuttingDown,

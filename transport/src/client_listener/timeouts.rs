@@ -117,8 +117,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HttpStream<S> {
     }
 }
 
-/// Body bytes that must arrive within each timeout, so that a client cannot keep a request open by
-/// trickling data.
+/// The minimum number of body bytes that must arrive within each timeout period. Without a minimum,
+/// a client could keep a request open by trickling data.
 const BODY_PROGRESS_BYTES_MIN: usize = 4 << 10;
 
 /// A request body that fails if data stops arriving while it is being read.

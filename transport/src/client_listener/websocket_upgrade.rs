@@ -53,8 +53,8 @@ use crate::{
 /// Clients that authenticate with `Authorization` need it, because they send no authentication
 /// frame that could carry the token.
 const RESUME_HEADER: &str = "synod-resume";
-/// Header in which a client that authenticates with `Authorization` names its device, if its token
-/// comes from an external issuer.
+/// The header in which a client names its device. It is for clients that authenticate with
+/// `Authorization` and whose token was signed by an external token issuer instead of the cluster.
 const DEVICE_HEADER: &str = "synod-device";
 /// The only WebSocket protocol version (RFC 6455).
 const WEBSOCKET_VERSION: &str = "13";

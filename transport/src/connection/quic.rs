@@ -33,8 +33,10 @@ use crate::memory_budget::MemoryReservation;
 const PREFIX_BYTES: usize = 4;
 /// Chunks taken from quinn per lock acquisition. A chunk holds about one packet.
 const CHUNKS_PER_READ: usize = 8;
-/// Frames of at least this size are passed to quinn without copying. Smaller ones are copied into a
-/// shared chunk, because quinn keeps separate retransmission state for every chunk.
+/// Frames of at least this size are passed to quinn without copying, each as a chunk of its own.
+///
+/// Smaller frames are copied together into one chunk. That keeps the number of chunks low, which
+/// matters because quinn keeps separate retransmission state for every chunk.
 const COPY_BYTES_MAX: usize = 16 << 10;
 const _: () = assert!(COPY_BYTES_MAX < WRITE_BATCH_BYTES);
 
@@ -123,7 +125,9 @@ impl Reader {
         self.silence_watch = Some(AbortOnDropHandle::new(tokio::spawn(watch)));
     }
 
-    /// Counts received data, and the window updates that the peer sends as it reads.
+    /// Returns a counter of the peer's activity. It counts received data, and the window updates
+    /// that the peer sends as it reads.
+    ///
     /// Acknowledgements are not counted, because the peer sends them even if it has stopped
     /// reading.
     pub(crate) fn activity(&self) -> u64 {
@@ -171,8 +175,9 @@ impl Reader {
                 Ok(None) => {
                     return Err(TransportError::Lost("the stream ended inside a frame".into()));
                 }
-                // With WebTransport, a lost connection or a stream reset can be reported before the
-                // capsule that carries the close code arrives.
+                // With WebTransport, wait for the close code before reporting this error. A lost
+                // connection or a stream reset can be reported before the capsule that carries the
+                // code arrives.
                 Err(ReadError::ConnectionLost(_) | ReadError::Reset(_))
                     if self.close_watcher.is_some() =>
                 {

@@ -9,8 +9,8 @@ use std::{
 
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-/// A stop signal for one connection. Its waiter is registered only once, and each poll of an idle
-/// reader then costs one uncontended lock.
+/// A stop signal for one connection. It keeps one future that waits for the signal, so it registers
+/// with the token only once. After that, each poll of an idle reader costs one uncontended lock.
 pub(crate) struct StopSignal(Option<Pin<Box<WaitForCancellationFutureOwned>>>);
 
 impl std::fmt::Debug for StopSignal {

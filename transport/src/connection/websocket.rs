@@ -79,7 +79,7 @@ struct Socket {
     decoder: Decoder,
     encoder: Encoder,
     inbound: BytesMut,
-    /// The buffer grew beyond the idle size, so it is freed once it is empty.
+    /// Whether `inbound` has grown beyond its idle size. If so, it is freed once it is empty.
     inbound_grew: bool,
     /// The last read filled the buffer.
     inbound_full: bool,
@@ -187,8 +187,8 @@ impl Reader {
         poll_fn(|cx| self.take_queued().map_or_else(|| self.poll_next(cx), Poll::Ready)).await
     }
 
-    /// Returns the number of reads from the socket. On a client it also grows while the client is
-    /// uploading, because a node sends pings while it is receiving a message.
+    /// Returns the number of reads from the socket. On a client, the number grows even during an
+    /// upload, because the node sends pings while it is receiving a message.
     pub(crate) fn activity(&self) -> u64 {
         self.socket.lock().reads
     }
@@ -353,7 +353,9 @@ impl Socket {
         self.flush_control(cx);
         match code {
             None | Some(1000) => Ok(None),
-            // A browser sends 1001 when the user leaves the page. From a server it means shutdown.
+            // A server treats code 1001 as a normal close, because a browser sends it when the user
+            // leaves the page. A client treats it as an error, because there it means that the
+            // server is shutting down.
             Some(1001) if self.role == Role::Server => Ok(None),
             Some(code) => Err(TransportError::Closed { code: code.into() }),
         }
@@ -511,8 +513,8 @@ impl Writer {
     }
 }
 
-/// Marks the writer as blocked during a flush. Dropping it lets the reader flush again, even if the
-/// write was cancelled.
+/// A guard that marks the writer as blocked during a flush. Dropping the guard clears the mark, so
+/// that the reader can flush again even if the write was cancelled.
 struct FlushGuard<'a> {
     socket: &'a Mutex<Socket>,
 }

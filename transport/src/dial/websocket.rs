@@ -66,8 +66,8 @@ async fn dial(
     keepalive: KeepAlive,
 ) -> Result<FramedConnection, DialError> {
     let stream = connect(tls, address).await?;
-    // Reset the connection when it is closed. Otherwise the kernel could still deliver the requests
-    // of an abandoned connection when a partition heals.
+    // Make closing the socket send a TCP reset, which discards unsent data. Otherwise the kernel
+    // could still deliver the requests of an abandoned connection when a partition heals.
     socket2::SockRef::from(stream.get_ref().0)
         .set_linger(Some(std::time::Duration::ZERO))
         .map_err(|error| DialError::Unreachable { address, detail: error.to_string() })?;

@@ -44,7 +44,8 @@ pub(super) struct CallQueue {
 struct State {
     /// The current connection, while it is up.
     channel: Option<Channel>,
-    /// Incremented on every connect and disconnect. A stream from an older generation ends.
+    /// A counter that is incremented on every connect and disconnect. A request stream that was
+    /// created at an earlier value of the counter ends.
     generation: u64,
     queued: VecDeque<(u64, Bytes)>,
     queued_bytes: usize,
@@ -64,7 +65,8 @@ impl CallQueue {
         Ok(PendingCall { queue: self.clone(), id, response })
     }
 
-    /// Enqueues a request and returns its call id, which is [`ONE_WAY`] without a `responder`.
+    /// Enqueues a request and returns its call id. If `responder` is `None`, no response is
+    /// expected and the id is [`ONE_WAY`].
     pub(super) fn push(
         &self,
         request: Bytes,

@@ -176,7 +176,8 @@ impl FailureDetector {
         }
     }
 
-    /// Marks `peer` dead because the redial after a lost connection failed, or it was removed.
+    /// Marks `peer` as dead. This is called when the redial after a lost connection has failed, or
+    /// when the peer has been removed.
     pub(super) fn mark_dead(&self, peer: &Peer) {
         self.set_alive(peer, false);
     }

@@ -58,8 +58,8 @@ impl DialerState {
     }
 }
 
-/// How long a peer must keep rejecting this node as a duplicate before this node takes the
-/// rejection as final.
+/// How long a peer must keep rejecting this node as a duplicate (a second running process of the
+/// same node) before this node takes the rejection as final.
 ///
 /// A short rejection is normal after a restart. If this node's previous process has just exited or
 /// was partitioned, peers still consider that process alive, though for less than half a second.
@@ -120,8 +120,8 @@ impl LaneConnection {
         loop {
             // Subscribe before connecting, so that no disconnect signal is missed.
             let disconnects = self.peer.liveness.disconnects();
-            // Subscribe to recoveries before connecting too, because the dial may fail just before
-            // the peer comes back.
+            // Also subscribe to the signal that the peer has come back before connecting. Otherwise
+            // that signal would be missed if the dial fails just before the peer returns.
             let mut recoveries = self.peer.liveness.recoveries();
             match self.open().await {
                 Ok(opened) => {
@@ -333,7 +333,8 @@ fn classify_error(error: &(dyn std::error::Error + 'static)) -> PeerConnectionEr
         }
         cause = error.source();
     }
-    // A gRPC status prints its source in `Debug` form, so name only the root cause.
+    // Report only the root cause. The outer error may be a gRPC status, which would print its
+    // source in `Debug` form.
     let causes = std::iter::successors(Some(error), |it| it.source());
     PeerConnectionError::Broken(causes.last().map(ToString::to_string).unwrap_or_default())
 }

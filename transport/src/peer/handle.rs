@@ -29,8 +29,10 @@ use super::{
     service,
 };
 
-/// The longest time to wait for peers to accept this node. It exceeds the duplicate grace period,
-/// so that a node which is a duplicate finds that out before the wait ends.
+/// The longest time to wait for peers to accept this node.
+///
+/// It exceeds `DUPLICATE_GRACE_PERIOD`. So if another process is already running as this node, this
+/// process finds that out before the wait ends.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 const _: () = assert!(DUPLICATE_GRACE_PERIOD.as_secs() < ADMISSION_TIMEOUT.as_secs());
 const ADMISSION_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -341,7 +343,8 @@ impl PeerTransport {
 
     /// Waits until a peer rejects this node, and returns the reason.
     ///
-    /// A rejection as a duplicate counts only after a grace period, because this node's previous
+    /// A peer may reject this node as a duplicate, meaning that another process is running as the
+    /// same node. That rejection counts only after a grace period, because this node's previous
     /// process may still be exiting.
     pub fn wait_for_rejection(&self) -> BoxFuture<'static, NodeRejection> {
         let mut rejections = self.shared.dialer.rejection.subscribe();

@@ -1,5 +1,7 @@
-//! An idle timer for busy streams. Recording activity only stores a timestamp; the tokio timer is
-//! reset when it fires.
+//! An idle timer that is cheap enough for busy streams.
+//!
+//! Recording activity only stores a timestamp. The underlying tokio timer is not reset then, but
+//! only when it fires.
 
 use std::{
     pin::Pin,

@@ -67,8 +67,10 @@ pub(super) struct InboundState {
 }
 
 impl InboundState {
-    /// Records the gossiped addresses as candidates for dialing. Of these, this node passes on only
-    /// the sender's own address, not those that the sender has relayed.
+    /// Records the addresses that the peer `from` has gossiped as candidates for dialing.
+    ///
+    /// In its own gossip, this node passes on only the address that `from` reports for itself, not
+    /// the addresses that `from` has relayed for other nodes.
     fn learn_addresses(&self, from: &Peer, addresses: &[NodeAddress]) {
         let is_valid = |addresses: &&NodeAddress| addresses.address.len() <= ADDRESS_BYTES_MAX;
         for NodeAddress { node, address } in addresses.iter().filter(is_valid) {
@@ -177,8 +179,8 @@ async fn authenticate(inbound: &InboundState, stream: TcpStream) -> Option<Accep
         .find_by_certificate(|node| identity::chain_names_node(chain, node, &inbound.cluster));
     let Some(peer) = found else {
         inbound.refused.not_a_peer.fetch_add(1, Ordering::Relaxed);
-        // This is expected while a new node joins, until this node has applied the cluster config
-        // that contains it.
+        // An unknown peer is expected while a new node joins. It lasts until this node has applied
+        // the cluster config that contains the new node.
         tracing::info!(
             %from,
             "refused a connection from a node that is still joining or was removed"
@@ -341,7 +343,8 @@ impl LaneStream {
                 Poll::Ready(None) => self.requests = None,
             }
         }
-        // More may be available. Poll again after responses have been collected.
+        // More requests may be available, so wake this task again. It will read them after it has
+        // collected the responses.
         cx.waker().wake_by_ref();
     }
 

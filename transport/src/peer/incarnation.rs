@@ -185,7 +185,8 @@ mod tests {
         let incarnation = |id| Some(Incarnation { id, journal_position: 10, is_suspect: false });
         let health = |journal_position| NodeHealth { journal_position, ..NodeHealth::default() };
         assert_eq!(peer.admit_incarnation(incarnation(7), false), Ok(7));
-        // A delayed stream from the previous incarnation, which wrote nothing and has exited.
+        // Simulate a stream that arrives late from the previous incarnation. That process wrote
+        // nothing to its journal and has already exited.
         assert_eq!(peer.admit_incarnation(incarnation(6), false), Ok(6));
         peer.record_health(7, health(50));
         assert_eq!(peer.admit_incarnation(incarnation(7), false), Ok(7));

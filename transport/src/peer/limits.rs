@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-/// Calls in flight per lane, at either end. At 100,000 calls per second this is a sixth of a second
-/// of work, so a peer that reaches it is stuck rather than slow.
+/// The maximum number of calls in flight per lane, at either end.
+///
+/// At 100,000 calls per second this is a sixth of a second of work, so a peer that reaches the
+/// limit is stuck rather than slow.
 pub(super) const CALLS_MAX: usize = 16 * 1024;
 /// Bytes of queued calls per lane and peer.
 pub(super) const QUEUED_BYTES_MAX: usize = 32 << 20;
-/// Size of one request or response. A Raft append with several entries of 64 KiB messages fits
-/// easily.
+/// The maximum size of one request or response. A Raft append with several entries of 64 KiB
+/// messages fits easily.
 pub(super) const PACKET_BYTES_MAX: usize = 8 << 20;
 /// A batch is closed once it reaches this size, which limits how long an urgent call waits behind
 /// it on the same stream.
@@ -17,8 +19,8 @@ pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
 pub(super) const BATCH_DECODE_MAX: usize = PACKET_BYTES_MAX + BATCH_BYTES_MAX + CALLS_MAX * 32;
 /// Size of one chunk of a bulk transfer.
 pub(super) const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// Concurrent bulk transfers from one peer. A restarted node receives its snapshots a few at a
-/// time.
+/// The maximum number of concurrent bulk transfers from one peer. It can be low, because a
+/// restarted node receives its snapshots only a few at a time.
 pub(super) const TRANSFERS_MAX: usize = 8;
 /// The maximum number of incoming connections per peer.
 ///

@@ -89,8 +89,8 @@ impl Peer {
 
     /// Returns whether the peer has either accepted this node or could not be reached.
     ///
-    /// Returns false while the peer rejects this node. Such a rejection is not final yet: this node
-    /// keeps retrying until it is confirmed.
+    /// Returns false while the peer rejects this node, because such a rejection is not final yet.
+    /// This node keeps retrying until the rejection is confirmed.
     pub(super) fn is_admission_settled(&self) -> bool {
         match &self.failures()[Lane::Raft as usize] {
             Some(failure) => !matches!(failure, PeerConnectionError::Rejected(_)),

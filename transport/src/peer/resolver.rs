@@ -39,7 +39,8 @@ struct Resolution {
     is_looking_up: bool,
 }
 
-/// Where an earlier process of this node reached a peer that has a host name.
+/// The address at which an earlier process of this node reached a peer that is known by a host
+/// name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FallbackAddress {
     /// The peer's `host:port`.
@@ -139,7 +140,8 @@ mod tests {
 
     const NAME: &str = "node.example:7401";
 
-    /// How long the name server takes, in seconds, and the last byte of its answer.
+    /// The state of a mock name server: how many seconds it takes to answer, and the last byte of
+    /// the IP address that it returns.
     type NameServer = Arc<Mutex<(u64, Option<u8>)>>;
 
     fn address(host: u8) -> Vec<SocketAddr> {

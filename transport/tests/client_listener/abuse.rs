@@ -184,7 +184,8 @@ async fn oversized_http_header_is_rejected() {
     let mut server = start().await;
     let mut stream = super::support::raw_tls_stream(&server, &["http/1.1"]).await;
     let head = format!("GET /chat HTTP/1.1\r\nHost: x\r\nX-Long: {}\r\n", "a".repeat(1 << 20));
-    // The server may close the connection before all of it is sent.
+    // Ignore write errors, because the server may close the connection before the whole request
+    // head is sent.
     let _ = stream.write_all(head.as_bytes()).await;
     let _ = stream.flush().await;
     let mut response = Vec::new();
@@ -343,7 +344,8 @@ async fn partial_websocket_frames_are_bounded_by_the_memory_budget() {
         // An empty first message, then the header of a 1 MiB frame.
         let headers = b"\x82\x80\0\0\0\0\x82\xff\0\0\0\0\0\x10\0\0\0\0\0\0";
         stream.write_all(headers).await.unwrap();
-        // A connection that exceeds the budget may be closed before all of it is sent.
+        // Ignore write errors, because a connection that exceeds the budget may be closed before
+        // all of `rest` is sent.
         let _ = stream.write_all(&rest).await;
         let _ = stream.flush().await;
         connections.push(stream);

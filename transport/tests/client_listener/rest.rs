@@ -241,7 +241,8 @@ async fn closed_idle_connection_is_replaced() {
         client.request(Method::GET, server.address, "/port", None, None).await.unwrap().body
     };
     let first = port().await;
-    // Once the server has closed the idle connection, a request comes from a new port.
+    // Once the server has closed the idle connection, the client must open a new one. The server
+    // then sees requests from a different client port.
     wait_for("another connection", async {
         while port().await == first {
             tokio::time::sleep(std::time::Duration::from_millis(250)).await;
@@ -258,6 +259,8 @@ async fn read_head(stream: &mut (impl AsyncReadExt + Unpin)) {
     }
 }
 
+/// Checks that the client does not retry a write whose response was lost.
+///
 /// The server closes the connection before responding, and stops listening. If the client retried
 /// the write, the retry would fail to connect, and the client would wrongly report a definite
 /// failure.

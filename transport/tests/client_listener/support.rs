@@ -229,7 +229,8 @@ pub(crate) async fn tungstenite_client_h2(
         .header("authorization", "Bearer over-h2")
         .body(http_body_util::Empty::<Bytes>::new())
         .unwrap();
-    // The setting that permits extended CONNECT arrives with the server's first frame.
+    // Wait until the connection is ready. The setting that permits extended CONNECT arrives only
+    // with the server's first frame.
     sender.ready().await.unwrap();
     let response = wait_for("the response to CONNECT", sender.send_request(request)).await.unwrap();
     assert_eq!(response.status(), 200);

@@ -104,8 +104,8 @@ async fn client_that_answers_pings_stays_connected() {
     let mut server = start_with_limits(limits).await;
     let mut socket = tungstenite_client(&server, "text").await;
     for _ in 0..30 {
-        // These 30 pings take twice as long as the server would wait before closing a silent
-        // connection. The library answers them while it reads.
+        // Receiving 30 pings takes twice as long as the server would wait before closing a silent
+        // connection. The client library answers each ping while it reads.
         let ping = wait_for("a ping", socket.next()).await.unwrap().unwrap();
         assert!(matches!(ping, Message::Ping(_)), "{ping:?}");
     }
@@ -155,7 +155,8 @@ async fn quic_connection_survives_a_suspension_and_a_new_address() {
     assert!(server.has_no_new_connection());
 }
 
-/// Runs with a WebTransport client if `is_browser`, and otherwise with native QUIC.
+/// Asserts that the server times out a client that vanishes without closing its connection. The
+/// client uses WebTransport if `is_browser` is set, and native QUIC otherwise.
 async fn assert_vanished_peer_times_out(is_browser: bool) {
     let limits = Limits { keepalive_timeout: Duration::from_millis(500), ..Limits::default() };
     let mut server = start_with_limits(limits).await;

@@ -22,7 +22,7 @@ pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct Recorder {
     pub(crate) calls: Mutex<Vec<(u64, Lane, Bytes)>>,
     pub(crate) chunks: Mutex<Vec<Result<Bytes, PeerError>>>,
-    /// Transfers whose header is `slow` wait for this after each chunk.
+    /// A transfer whose header is `slow` pauses after each chunk until `resume` is notified.
     pub(crate) resume: Arc<Notify>,
     pub(crate) first_chunk: Arc<Notify>,
     pub(crate) aborted: Arc<Notify>,

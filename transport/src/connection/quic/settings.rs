@@ -20,8 +20,8 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 const RECEIVE_WINDOW_BYTES: u32 = 128 << 10;
 /// Maximum unacknowledged bytes before the writer blocks.
 const SEND_WINDOW_BYTES: u64 = 256 << 10;
-/// Datagram receive buffer. WebTransport requires datagram support, but datagrams are never read,
-/// and new ones replace old ones.
+/// The size of the receive buffer for datagrams. The buffer exists only because WebTransport
+/// requires datagram support. Nothing reads it, and new datagrams replace old ones.
 const DATAGRAM_BYTES: usize = 2 << 10;
 
 /// Returns the QUIC settings used by both client and server: idle timeout, keep-alive interval and

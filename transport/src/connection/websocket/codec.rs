@@ -17,8 +17,10 @@ use crate::{
     connection::{CloseReason, FRAME_BYTES_MAX},
 };
 
-/// Maximum size of an outgoing WebSocket frame. Larger messages are fragmented, because a ping can
-/// only be sent between frames. The longest plaintext message still fits in one frame.
+/// Maximum size of an outgoing WebSocket frame. Larger messages are split into several frames,
+/// because a ping can only be sent between frames.
+///
+/// The longest chat message without end-to-end encryption still fits in one frame.
 const SENT_FRAME_BYTES_MAX: usize = 80 << 10;
 /// A server inserts a ping after sending at most this much data. If a single frame is larger, the
 /// ping follows that frame.

@@ -143,7 +143,8 @@ impl KeepAlive {
 /// all connections of this thread share.
 fn ping_time(since: Instant, interval: Duration) -> Instant {
     thread_local! {
-        // Per thread, because each simulation runs on its own thread with its own paused clock.
+        // Each thread has its own grid, because each simulation runs on its own thread with its own
+        // paused clock.
         static GRID_START: Instant = Instant::now();
     }
     let latest = since + interval;
