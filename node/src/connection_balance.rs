@@ -75,7 +75,8 @@ struct Load {
 }
 
 impl Load {
-    /// Returns the connections per unit of weight, as a percentage of those of `other`.
+    /// Returns this load as a percentage of the load `other`. Both are measured in connections per
+    /// unit of weight.
     fn percent_of(self, other: Load) -> u64 {
         let scaled = self.connections.saturating_mul(100 * other.weight);
         scaled / other.connections.saturating_mul(self.weight).max(1)
@@ -85,7 +86,8 @@ impl Load {
 /// Tracks whether the clients that are sent to one node actually raise its load.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
-    /// That node's load when it last rose noticeably, as a percentage of this node's load.
+    /// The load of the receiving node when it last rose noticeably, as a percentage of this node's
+    /// load.
     percent: u64,
     /// The rounds since then in which clients were moved.
     rounds: u32,
@@ -94,11 +96,12 @@ struct Progress {
 /// Decides how many clients this node sends to which other nodes.
 #[derive(Default)]
 struct Balancer {
-    /// The underloaded nodes.
+    /// The underloaded nodes, each with a record of whether sending clients to it has raised its
+    /// load.
     ///
-    /// An entry is removed when its node catches up or stops taking part in balancing, as during a
-    /// restart. If this node gave up on sending clients there, it therefore tries again after that
-    /// restart.
+    /// A node is removed from the map when its load catches up, or when it stops taking part in
+    /// balancing, as during a restart. So if this node has given up on sending clients to another
+    /// node, it tries again after that node restarts.
     underloaded: BTreeMap<NodeId, Progress>,
 }
 

@@ -80,8 +80,9 @@ pub struct Environment {
     /// How long replicas keep events for the remote event stream, or `None` for the production
     /// default. With a short time, even a brief partition makes a node miss events.
     pub remote_events_retention: Option<Duration>,
-    /// The limits at which entries of conversation lists become dormant. With low values, entries
-    /// become dormant even in a short simulation.
+    /// The limits at which entries of conversation lists become dormant, that is, switch to a
+    /// stored summary of their conversation. With low limits, this happens even in a short
+    /// simulation.
     pub inbox: DormancyLimits,
     /// The schedule of replica comparisons.
     pub digest_schedule: DigestSchedule,
@@ -426,8 +427,8 @@ impl NodeView {
         self.digests.divergences().iter().map(Divergence::describe).collect()
     }
 
-    /// Returns how many comparisons this node has run in which at least two replicas responded and
-    /// all digests matched.
+    /// Returns how many times this node has compared the digests of a group's replicas and found
+    /// them all equal. A comparison counts only if at least two replicas responded.
     #[must_use]
     pub fn matching_comparisons(&self) -> u64 {
         self.digests.match_count()
@@ -438,8 +439,8 @@ impl NodeView {
     /// # Errors
     /// If the tables cannot be read.
     pub fn group_rows(&self, group: u32) -> Result<Vec<(Bytes, Bytes)>, store::StoreError> {
-        // Take the slots from the group's applied state, because the cluster config may be ahead of
-        // it or behind.
+        // Take the slots from the group's applied state, not from the cluster config. The config
+        // may be newer or older than the group's rows.
         let row = self.tables.get(&keys::applied(GroupId(group)))?;
         let applied_slots = row.and_then(|row| state::decode_owned_slots(&row).ok().flatten());
         let Some(slots) = applied_slots else { return Ok(Vec::new()) };

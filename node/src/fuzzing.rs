@@ -19,8 +19,8 @@ pub fn decode_frame(frame: &[u8], is_text: bool) {
     );
 }
 
-/// Parses `input` as an access token, an invitation and a refresh token. No token was ever signed
-/// with this key, so none may verify.
+/// Parses `input` as an access token, an invitation and a refresh token. Verification must always
+/// fail, because it uses a key that has never signed a token.
 pub fn verify_token(input: &str) {
     let seed = SigningSeed {
         id: "7".to_owned(),

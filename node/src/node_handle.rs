@@ -221,8 +221,8 @@ impl AdminBackend for NodeHandle {
         let waits_for_peers =
             self.has_reachable_peer() && !self.excuses_missing_peers.load(Ordering::Relaxed);
         let is_missing = |id: NodeId| id != self.id && !self.peers.is_alive(id.0);
-        // Do not wait for a group without a quorum to replace its voter, because such a group
-        // cannot change its voters.
+        // If this node replaces an old node, it is not ready while the old node is still a voter.
+        // Ignore the groups that have no quorum, because such a group cannot change its voters.
         let can_move = |group: GroupId| {
             let voters = config.replicas(group);
             voters.iter().filter(|voter| !is_missing(**voter)).count() * 2 > voters.len()
@@ -404,8 +404,8 @@ impl NodeHandle {
         let mut groups = self.raft.groups();
         if let Some(config) = self.cluster_config() {
             let voting = config.voting_groups(self.id);
-            // Keep a group that the config does not list as a shard. A split may have just created
-            // it.
+            // Drop the shards in which the config gives this node no vote. Keep any group that the
+            // config does not list as a shard, because a split may have just created it.
             groups.retain(|group| !config.shards.contains_key(group) || voting.contains(group));
         }
         groups.into_iter().filter_map(|id| self.raft.group(id)).collect()

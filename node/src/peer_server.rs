@@ -51,7 +51,8 @@ impl PeerHandler for PeerServer {
         header: Bytes,
         chunks: BoxStream<'static, Result<Bytes, PeerError>>,
     ) -> BoxFuture<'static, Result<Bytes, String>> {
-        // Tell the two header types apart: only an asset header has a non-empty `asset` field.
+        // The stream carries either an asset or a Raft snapshot. Only an asset's header has a
+        // non-empty `asset` field.
         if let Ok(asset) = AssetHeader::decode(header.clone())
             && !asset.asset.is_empty()
         {

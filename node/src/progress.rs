@@ -6,12 +6,12 @@
 //!
 //! * If a peer reaches more nodes, this node gives up its leaderships. So after the link between
 //!   two nodes is cut, the groups are led by nodes that both of them can reach.
-//! * If a peer can serve more groups, this node fails its readiness check and sends its clients
-//!   there. It does the same if it is cut off from the majority, and so cannot compare itself with
-//!   its peers.
-//! * A starting node is not ready while a peer reaches more nodes than it does. The nodes that it
-//!   does not reach may not have found its new address yet. If it reported ready, a rolling restart
-//!   would go on to the next node, and they would lose their quorum.
+//! * If a peer can serve more groups, this node fails its readiness check and sends its clients to
+//!   that peer. It also fails the check and sends its clients away if it is cut off from the
+//!   majority, because it then cannot compare itself with its peers.
+//! * A starting node is not ready while a peer reaches more nodes than it does. The unreachable
+//!   nodes may not have found its new address yet. If the starting node reported ready, a rolling
+//!   restart would go on to stop the next node, and the unreachable nodes would lose their quorum.
 //! * If no peer does better, this node keeps its clients: moving them would only add load.
 //!
 //! See `docs/decisions/0080-health-is-progress.md`.
@@ -37,14 +37,14 @@ use crate::node_handle::NodeHandle;
 
 /// The pause between two checks, and how long a peer may take to answer one.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a peer must reach more nodes than this one before leaderships move. The delay is needed
-/// because nodes notice another node's failure at slightly different times.
+/// This node gives up its leaderships once a peer has reached more nodes than it has for this long.
+/// The delay is needed because nodes notice another node's failure at slightly different times.
 const PARTITIONED_AFTER: Duration = Duration::from_millis(400);
 /// How long an `Obstacle` must last before clients are redirected. It is longer than an election,
 /// and longer than the transfer of leaderships after a link is cut.
 const SEND_AWAY_AFTER: Duration = Duration::from_secs(2);
-/// The period over which clients are asked to move when an `Obstacle` makes this node redirect
-/// them. They are not served meanwhile.
+/// When an `Obstacle` makes this node redirect its clients, the requests to move are spread over
+/// this period. The clients are not served meanwhile.
 const SEND_AWAY_PERIOD: Duration = Duration::from_secs(1);
 /// How long a starting node waits for a connection to nodes that its peers reach but it does not.
 ///
@@ -161,8 +161,8 @@ fn measure(node: &NodeHandle) -> Impairments {
         let status = node.raft.group(GroupId(**group)).map(|group| group.status());
         status.is_some_and(|status| {
             let is_stalled = status.is_stalled || status.stalled_voters.contains(&node.id);
-            // A follower forgets a leader that it stops hearing from, so a known leader is also
-            // reachable.
+            // There is no need to check separately that the leader is reachable. A follower forgets
+            // a leader that it stops hearing from, so a known leader is a reachable one.
             status.leader.is_some() && !is_stalled && status.has_quorum(is_reachable)
         })
     };

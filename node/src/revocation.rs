@@ -20,11 +20,12 @@ use crate::node_handle::NodeHandle;
 
 /// The time between two checks, which is also how long a read barrier may take.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long checks must keep failing before connections are closed. This amounts to seven checks.
+/// How long the checks of a shard must keep failing before its users' connections are closed. This
+/// amounts to seven checks.
 ///
-/// An ended session must be closed within 5 s. Before the checks start to fail, the failure
-/// detector needs 0.4 s to notice the outage, or 2 s if the link still works in one direction. That
-/// time adds to this one.
+/// The connection of an ended session must be closed within 5 s. That time must also cover the
+/// delay before the checks start to fail: the failure detector needs 0.4 s to notice the outage, or
+/// 2 s if the link still works in one direction.
 const CLOSE_AFTER: Duration = Duration::from_millis(3_400);
 
 /// Runs the checks. Never returns. Sends no requests unless a shard is out of reach.
@@ -35,8 +36,9 @@ pub(crate) async fn disconnect_users_of_unreachable_shards(node: NodeHandle, rou
     loop {
         let started_at = Instant::now();
         let suspects = unreachable_shards(&node);
-        // Confirm each suspect shard with a read barrier. If this node reaches even one of the
-        // shard's followers, it can still read the shard through that follower.
+        // Check with a read barrier whether each suspect shard is really out of reach. If this node
+        // reaches even one of the shard's followers, it can still read the shard through that
+        // follower.
         let mut barriers = Vec::new();
         for (_, slots) in &suspects {
             barriers.push(timeout(CHECK_INTERVAL, router.read_barrier(slots.start)));

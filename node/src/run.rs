@@ -128,8 +128,8 @@ async fn run_once(
         Arc::new(clock.clone()),
     )?;
     let background = BackgroundRuntime::start();
-    // Open the index even if search is now disabled, because opening deletes the files of the
-    // previous run.
+    // Open the search index even if search is now disabled, because opening it deletes the index
+    // files of the previous run.
     let search = blocking(move || Search::open(opened.index)).await?;
     raft.add_known_nodes(known_peers.iter().map(|peer| NodeId(peer.node)));
     let stopping = CancellationToken::new();
@@ -211,8 +211,11 @@ fn handle_rejection(config: &Config, reason: NodeRejection) -> Result<(), Error>
     Err(Error::Rejected { reason, advice })
 }
 
-/// Renews certificates that expired while the node was down, or are about to expire. With expired
-/// certificates, the node could not connect to any peer to get new ones.
+/// At startup, renews this node's certificates if they expired while it was down, or are about to
+/// expire.
+///
+/// This must happen before the node connects to its peers. With expired certificates, it could not
+/// connect to any peer to get new ones.
 fn renew_certificates(config: &Config, tables: &dyn Tables) -> Result<(), Error> {
     if let Some(cluster) = stored_cluster_config(tables)? {
         identity::renew_if_due(config, &cluster, SystemClock.now().0)?;
@@ -392,8 +395,9 @@ impl RunningNode {
         let boot::MetaGroupStart { cluster, configured: config_rx, bootstrapped } =
             boot::start_meta_group(&self.config, deps, unsupported, self.fingerprint).await?;
         let meta = MetaClient::new(id, raft, peers.clone(), config_rx.clone());
-        // A task that watches the cluster config ends when the metadata group does. That is not
-        // reported as a failure of the task, because a failure of the group is detected separately.
+        // Spawn the tasks that watch the cluster config as finite tasks, because they end when the
+        // metadata group stops. Their end need not be reported as a failure: a failure of the group
+        // is detected separately.
         self.tasks.spawn_finite("peers", peers.track_membership(id, config_rx, self.stop.clone()));
         let saving = peer_setup::save_peers(
             meta.clone(),
@@ -515,8 +519,9 @@ impl RunningNode {
     ) -> Arc<dyn ShardListener> {
         let node = &self.node;
         let mut listeners: Vec<Box<dyn ShardListener>> = vec![
-            // `recent_changes` must come before the next listener, which admits queries up to the
-            // new log index. It then already knows every change that such a query can see.
+            // The order of the first two listeners matters. The second one lets queries read up to
+            // the new log index. `recent_changes` must be called first, so that it already knows
+            // every change that such a query can see.
             Box::new(node.recent_changes.clone()),
             Box::new(access.remote.local().clone()),
             delivery,
@@ -551,10 +556,10 @@ fn index_compaction(search: Search, rows: ShardReader) -> CompactIndex {
     })
 }
 
-/// Connects the membership controller to the asset service.
+/// Lets the membership controller ask the asset service whether any assets still depend on a node.
 ///
-/// The service is set only once the node serves clients. Until then, this adapter answers that
-/// assets still depend on whichever node it is asked about.
+/// The asset service is set only once this node serves clients. Until then, the answer is always
+/// yes.
 struct ServedAssets(Arc<OnceLock<WeakAssetService>>);
 
 impl AssetInventory for ServedAssets {

@@ -25,7 +25,7 @@ use super::problems::{self, ApiError};
 /// The request header with which an API key names the user on whose behalf it acts.
 pub(crate) const USER_HEADER: &str = "Synod-User";
 /// The request header in which a client names its device, if it authenticates with a token from an
-/// external issuer.
+/// external issuer (an OpenID provider).
 pub(crate) const DEVICE_HEADER: &str = "Synod-Device";
 /// Longest description in an audit record, in characters. Longer ones end in an ellipsis.
 const AUDIT_CHARS_MAX: usize = 1024;
@@ -123,8 +123,9 @@ impl Credential {
 
 /// The caller of a user route. The user's account is active.
 ///
-/// This is either the user and device of a valid bearer token whose session still exists, or the
-/// backend device of the user whom an API key names in `Synod-User`.
+/// For a user's bearer token, this is the token's user and device, whose session must still exist.
+/// For an API key, it is the user whom the `Synod-User` header names, with that user's backend
+/// device.
 pub(crate) struct Caller(pub(crate) Identity);
 
 impl FromRequestParts<Arc<ApiState>> for Caller {
@@ -223,8 +224,8 @@ impl FromRequestParts<Arc<ApiState>> for Backend {
             _ if state.authenticator.verify_token(token, None).await.is_ok() => {
                 Err(refuse(ProblemCode::NotAllowed).into())
             }
-            // The token may be an operator's. The operator API accepts a stale list of operators
-            // for this check, but these routes do not.
+            // The token may be an operator's. These routes check it against an up-to-date list of
+            // operators, unlike the operator API, which accepts a stale list.
             _ => {
                 let operator = state.api_keys.operator(token).await?;
                 Ok(Self { actor: operator.ok_or_else(|| refuse(ProblemCode::Unauthenticated))? })

@@ -41,10 +41,10 @@ impl ApiState {
         propose(&self.router, id.slot(), proto::encode_conversation_command(id, command)).await
     }
 
-    /// Runs [`require_applied`] for a command that `by` proposed.
+    /// Runs [`require_applied`] for a command that `by` proposed to conversation `id`.
     ///
-    /// `is_applied` decides whether the command took effect. It is given the conversation's head
-    /// and the memberships of `users`.
+    /// `is_applied` decides whether the command took effect. It is given the conversation's summary
+    /// row (its head) and the memberships of `users`.
     pub(crate) async fn check_applied(
         &self,
         id: ConversationId,
@@ -84,7 +84,8 @@ pub(crate) async fn require_applied(
     }
 }
 
-/// A conversation's head, and the memberships of those requested users who are members.
+/// A conversation's summary row (its head), and the memberships of the users that a query named.
+/// Users who are not members are left out.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Roster {
     pub(crate) head: ConversationHead,

@@ -100,8 +100,9 @@ impl Route {
 
     /// Returns the path pattern under which the router serves the route.
     ///
-    /// A route with a literal `me` would shadow the profile or avatar of a user whose id is `me`.
-    /// Such routes are therefore mounted for every user id, and their handlers check the id.
+    /// A user's id can be `me`. A route with a literal `me` in its path would then shadow the
+    /// routes for that user's profile or avatar. Such routes are therefore mounted for every user
+    /// id, and their handlers check the id.
     pub(crate) fn mount_path(&self) -> &str {
         match self.path.as_str() {
             "/v1/users/me" => "/v1/users/{user}",

@@ -460,8 +460,10 @@ async fn group_is_created_and_members_are_added_and_removed() {
     assert_problem(&rejected, 403, "not_a_member");
 }
 
-/// After a lost response, the node retries the command. If the first attempt took effect, the user
-/// may no longer have the permission, so the retry is refused. The request must still succeed.
+/// If the response to a proposal is lost, the node retries the command. The first attempt may have
+/// taken away the user's permission for that command, so the retry is refused.
+///
+/// The request must still succeed.
 #[tokio::test]
 async fn applied_group_change_succeeds_even_if_its_retry_is_refused() {
     let (fake, state, alice, token) = alice_and_bob();

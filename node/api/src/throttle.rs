@@ -120,8 +120,8 @@ impl RequestThrottle {
         Ok(response.map(body::charge_response))
     }
 
-    /// Charges the rest of the request to the payer that all downloads through the asset links of
-    /// `user` share.
+    /// Charges the rest of a download through an asset link. All asset links of `user` share one
+    /// payer.
     ///
     /// # Errors
     /// `rate_limited` or `overloaded` if that payer exceeds a limit.

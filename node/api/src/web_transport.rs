@@ -1,7 +1,7 @@
 //! `GET /v1/web-transport`: tells browsers how to reach this node over WebTransport (QUIC).
 //!
-//! A web page cannot be made to trust the cluster's CA. Instead it pins the hashes of the
-//! certificates that this node presents to browsers, which no other node uses.
+//! A web page cannot be made to trust the cluster's CA. Instead, the page pins the hashes of the
+//! certificates that this node presents to browsers. Each node has its own such certificates.
 
 use std::sync::Arc;
 

@@ -44,17 +44,18 @@ impl KeyRead for IsVisible {
 /// The assets that were granted to a conversation for one message.
 #[derive(Debug, Default)]
 pub struct GrantedAssets {
-    /// The conversation's grant epoch. Every grant was made at this epoch or a later one.
+    /// The conversation's grant epoch, a counter that is raised before a grant is revoked. All
+    /// grants for this message were made at this epoch or a later one.
     ///
-    /// The message carries this epoch, so that the conversation can refuse the message if one of
-    /// the grants may have been revoked since.
+    /// The message carries this epoch. If the conversation's epoch has been raised since, one of
+    /// the grants may have been revoked, so the conversation refuses the message.
     pub(crate) grant_epoch: GrantEpoch,
     attachments: Vec<Attachment>,
 }
 
 impl GrantedAssets {
-    /// Sets the grant epoch of `message` and, unless it is encrypted, describes its assets in the order
-    /// of their URIs.
+    /// Sets the grant epoch of `message`. Unless the message is encrypted, also adds the
+    /// descriptions of its assets, in the order of their URIs.
     pub fn apply_to(&self, message: &mut chat::SendMessage) {
         message.grant_epoch = self.grant_epoch;
         if message.body.encrypted.is_none() {
@@ -105,8 +106,8 @@ impl AssetService {
         if !linearizable {
             return Ok(likely?.is_some());
         }
-        // Confirm the result with a linearizable read, because the replica may not have applied an
-        // acknowledged removal or deletion yet.
+        // The first read found a conversation that gives access. Confirm that with a linearizable
+        // read, because the replica may not have applied an acknowledged removal or deletion yet.
         if let Ok(Some(id)) = likely
             && let Ok(Some(_)) = self.find_visible(Recency::Linearizable, &query, &[id]).await
         {
@@ -137,7 +138,8 @@ impl AssetService {
         result
     }
 
-    /// Describes `assets`, each of which `user` must be allowed to read. Writes nothing.
+    /// Returns the name, type and size of each of `assets`. `user` must be allowed to read them
+    /// all. Writes nothing.
     ///
     /// # Errors
     /// `asset_not_accessible`, or a routing or storage error.
@@ -166,8 +168,9 @@ impl AssetService {
         assets: &BTreeSet<AssetId>,
         to: ConversationId,
     ) -> Result<GrantedAssets, Problem> {
-        // The grant epoch may be read from any replica, even a stale one. The message carries the
-        // epoch, and if the epoch has been raised since, the conversation refuses the message.
+        // A stale replica may answer this read of the grant epoch. That is safe because the message
+        // carries the epoch, and the conversation refuses the message if the epoch has been raised
+        // since.
         let grant_epoch = self.deps.shards.grant_epoch(to).await?;
         let mut attachments = Vec::new();
         for id in assets {

@@ -1,8 +1,8 @@
 //! Asks an asset's replicas whether they store its data, and removes the copies that a node still
 //! has after the asset's shard has moved away.
 //!
-//! The `holders` field of a record does not show who stores the data now, because it also lists
-//! nodes that have since removed their copy.
+//! The replicas have to be asked because the asset's record does not show who stores the data now.
+//! Its `holders` field also lists nodes that have since removed their copy.
 //!
 //! Invariant: a node removes its copy of a live asset only after every replica has confirmed that
 //! it has a copy. A node confirms only while it considers itself a replica. This matters if two
@@ -76,8 +76,9 @@ impl AssetService {
 
     /// Returns whether the asset's record lists this node as a holder.
     ///
-    /// A node confirms only copies that the record lists. If the asset's shard later moved away
-    /// from this node, neither a repair nor a decommission would find an unlisted copy.
+    /// A node confirms that it has a copy only if the record lists it. Other nodes must not rely on
+    /// an unlisted copy: if the asset's shard later moved away from this node, neither a repair nor
+    /// a decommission would find that copy.
     fn is_recorded_holder(&self, id: AssetId) -> bool {
         let record =
             self.deps.shards.local_shard(id.slot()).and_then(|shard| shard.asset(id).ok()?);

@@ -94,11 +94,12 @@ impl AssetService {
         false
     }
 
-    /// Asks `node` whether it has a copy of the asset. Returns `false` only if it reports that it
-    /// has none.
+    /// Asks `node` whether it has a copy of the asset. Returns `false` only if the node reports
+    /// that it has none.
     ///
-    /// The data then cannot be copied from `node`, so the node's removal must not wait for it. This
-    /// happens, for example, after restoring a backup that lacked the data.
+    /// Without a copy, `node` has nothing that others could fetch, so its removal must not wait for
+    /// this asset. A recorded holder can lack its copy, for example after restoring a backup that
+    /// lacked the data.
     async fn node_may_hold(&self, node: u64, id: AssetId) -> bool {
         let request = ReadChunk { id, offset: 0, length: 0 };
         let response = self.deps.peers.request(NodeId(node), &request, READ_CHUNK_TIMEOUT).await;

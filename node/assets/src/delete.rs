@@ -1,10 +1,11 @@
 //! Deletion of an asset by its owner, and removal of deleted assets from this node's disk.
 //!
-//! Deleting the record ends all access, and ensures that repair does not restore the data. Each
-//! replica removes its copy when it applies the deletion's log entry. If a node missed that entry
-//! or no longer holds the shard, the background sweep finds its copy and removes it. An asset that
-//! is attached to an open moderation report has a hold on it. Its record is then not deleted, but
-//! only marked as withdrawn.
+//! Deleting the asset's record ends all access, and ensures that repair does not restore the data.
+//! Each replica removes its copy when it applies the deletion's log entry. If a node missed that
+//! entry or no longer holds the shard, the background sweep finds its copy and removes it.
+//!
+//! An open moderation report places a *hold* on each asset of the reported message. The record of
+//! such an asset is not deleted, but only marked as withdrawn.
 
 use std::sync::Arc;
 
@@ -47,7 +48,7 @@ impl AssetService {
         }
         if self.is_known_absent(id).await {
             // Wait for the quota to be released, so that the owner's next upload can use the space.
-            // If this fails, `discard` tries again.
+            // A failure is ignored, because `discard` then tries to release it again.
             let _ = self.release_quota(owner, id).await;
             self.discard(id, owner).await;
         }

@@ -158,8 +158,8 @@ pub struct AssetService {
 struct TransferState {
     /// Uploads in progress.
     uploads: FairPool,
-    /// Steps of resumable uploads in progress. The limit equals the maximum number of open
-    /// `sessions`.
+    /// Limits the steps of resumable uploads that are in progress. The limit equals the maximum
+    /// number of open uploads in `sessions`.
     steps: FairPool,
     /// Bodies that are buffered until their checksum is verified.
     checksummed: FairPool,
@@ -214,7 +214,7 @@ impl AssetService {
         self.deps.settings.bytes_max
     }
 
-    /// Reserves memory for one body of `user` that is buffered until its checksum is verified.
+    /// Reserves memory for buffering one request body of `user` until its checksum is verified.
     ///
     /// # Errors
     /// As [`FairPool::try_acquire`].
@@ -222,7 +222,8 @@ impl AssetService {
         self.state.checksummed.try_acquire(user)
     }
 
-    /// Reserves one download for `user`. Hold the permit as long as the stream of chunks.
+    /// Reserves one download for `user`. Hold the permit for as long as the download's stream of
+    /// chunks exists.
     ///
     /// # Errors
     /// As [`FairPool::try_acquire`].

@@ -55,7 +55,7 @@ pub(crate) struct Chunk(#[serde(with = "raw_bytes")] pub(crate) Bytes);
 pub(crate) enum ChunkError {
     /// The node has no readable copy of the asset.
     NotFound,
-    /// An I/O error makes it unknown whether the node has the asset.
+    /// The node hit an I/O error, so it cannot tell whether it has the asset.
     Unreadable,
     /// The range is too long, or ends after the asset.
     InvalidRange,

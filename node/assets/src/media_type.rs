@@ -46,18 +46,19 @@ pub(crate) fn resolve<'a>(declared: &'a str, head: &[u8]) -> &'a str {
             let may_be_alias = !is_detectable && is_image == found.starts_with("image/");
             if may_be_alias { declared } else { found }
         }
-        // Content such as HTML or a program must not be served inline as the declared type.
+        // The content is not an image, audio or video, but for example HTML or a program. Replace a
+        // declared type that would cause it to be served inline.
         Some(_) if is_safe_inline(declared) => DEFAULT_MEDIA_TYPE,
-        // `infer` did not recognize the content. Reject the declared type only if it is an image
-        // type that `infer` knows. Audio and video have valid variants that `infer` does not
-        // recognize.
+        // `infer` did not recognize the content. Replace the declared type only if it is an image
+        // type that `infer` knows. A declared audio or video type is kept, because those formats
+        // have valid variants that `infer` does not recognize.
         None if is_detectable && is_image => DEFAULT_MEDIA_TYPE,
         _ => declared,
     }
 }
 
-/// Returns whether a browser may display this type inline. True for images, audio and video, except
-/// XML formats such as SVG, which can run scripts, and vendor formats.
+/// Returns whether a browser may display this type inline. That is true for images, audio and
+/// video. The exceptions are vendor formats, and XML formats such as SVG, which can run scripts.
 pub fn is_safe_inline(media_type: &str) -> bool {
     let essence = essence_of(media_type);
     // The check for a single slash rejects lists of types such as `image/png;,text/html`, from

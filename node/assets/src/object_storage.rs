@@ -2,9 +2,10 @@
 //!
 //! An upload is still written to the local disk first, where it can be resumed, hashed and
 //! validated, so the object store only receives valid assets. The local copy is removed once the
-//! record is committed. The leader of the shard that owns slot 0 removes objects that have no
-//! record. It waits as long before doing so as it does before deleting an asset that was never
-//! sent.
+//! asset's record is committed.
+//!
+//! One node, the leader of the shard that owns slot 0, removes objects that have no record. Such an
+//! object gets the same grace period as an asset that was uploaded but never attached to a message.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

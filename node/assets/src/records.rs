@@ -68,7 +68,8 @@ impl KeyRead for Locate {
     }
 }
 
-/// Lists the assets after `after` that are charged to `owner`, ascending.
+/// A query for the ids of the assets that count against the quota of `owner`. It returns the ids
+/// greater than `after`, in ascending order.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListUploads {
     owner: UserId,
@@ -121,8 +122,9 @@ impl AssetService {
 
     /// Returns those of `ids` for which a linearizable read confirms that they have no record.
     ///
-    /// A possibly stale read filters the ids first, so the result can omit an asset that was just
-    /// deleted. For that reason, only periodic sweeps use this function.
+    /// The ids are first filtered by a read that may be stale, so the result can omit an asset that
+    /// was just deleted. Only periodic sweeps use this function, because their next round finds
+    /// such an asset.
     pub(crate) async fn known_absent(&self, mut ids: Vec<AssetId>) -> Vec<AssetId> {
         // Try a cheap read first. Most assets exist, and any replica can confirm that. Only the
         // rest need a linearizable read.

@@ -175,8 +175,8 @@ impl AssetService {
         let mut sessions = self.state.sessions.lock();
         if !sessions.contains_key(&id) && sessions.len() >= open_sessions_max(self.deps.descriptors)
         {
-            // Reopening an evicted upload means hashing its file again, so prefer to evict this
-            // user's own uploads over those of other accounts.
+            // Evict an idle session, preferably one of `user`'s own uploads. Reopening an evicted
+            // upload means hashing its file again, and other accounts should not bear that cost.
             let idle = sessions.iter().filter(|(_, entry)| Arc::strong_count(entry) == 1);
             let idle = idle.min_by_key(|(_, entry)| {
                 let session = entry.try_lock().ok();
@@ -196,8 +196,8 @@ impl AssetService {
         let Some(upload) = local.load_upload_info(id).await? else { return Ok(None) };
         let writer = UploadWriter::resume(local, id).await?;
         let info = match (&writer, local.open(id).await?) {
-            // There is a finished blob and no draft to resume. So all data had been received before
-            // the session was closed or the node stopped.
+            // The blob is finished, and there is no unfinished one (draft) to resume. This means
+            // that all data had been received before the session was closed or the node stopped.
             (None, Some(blob)) => {
                 let sha256 = local.digest(&blob).await;
                 sha256.map(|sha256| BlobInfo { size: blob.bytes(), sha256 })
@@ -235,8 +235,8 @@ impl AssetService {
         self.deps.local.remove_upload_info(id).await.map_err(disk_problem)
     }
 
-    /// Handles a step for which this node has no session: reports the upload as complete if it
-    /// became an asset of `user`, and `not_found` otherwise.
+    /// Handles a step of an upload for which this node has no session. If the upload has become an
+    /// asset of `user`, reports it as complete. Otherwise returns `not_found`.
     pub(crate) async fn finished_progress(
         &self,
         user: &UserId,

@@ -7,12 +7,16 @@
 //! index of each conversation the asset was granted to. A crash needs no recovery, because the next
 //! round finds what this one missed.
 //!
-//! Invariant: no message that relies on a revoked grant can be accepted. Each conversation has a
-//! counter, its grant epoch. Grants and messages carry the epoch at which they were made, and the
-//! conversation refuses a message with an older epoch. Before a grant is revoked, the
-//! conversation's grant epoch is raised above the grant's epoch, and the index is checked a second
-//! time. The second check finds any message that was accepted before the epoch was raised. Any
-//! later message relies on a newer grant, which is not revoked.
+//! Invariant: no message that relies on a revoked grant can be accepted. To ensure this, each
+//! conversation has a counter, its *grant epoch*. Grants and messages carry the epoch at which they
+//! were made, and the conversation refuses a message with an older epoch than its own. A grant that
+//! seems unused is revoked in three steps:
+//!
+//! 1. The conversation's grant epoch is raised above the grant's epoch.
+//! 2. The attachment index is checked a second time. This finds any message that was accepted
+//!    before the epoch was raised.
+//! 3. If there is no such message, the grant is revoked. A later message relies on a newer grant,
+//!    which is not revoked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -75,8 +79,8 @@ impl AssetService {
     /// Runs revocation rounds forever.
     pub async fn run_revocation(self) {
         loop {
-            // Run the first round at once and sleep afterwards. A round takes about as long as a
-            // sweep round, so it completes even on a node that restarts daily.
+            // Run the first round at once, and sleep only afterwards. That way even a node that
+            // restarts daily completes a round, which takes about as long as a round of the sweep.
             self.revoke_all().await;
             sleep(self.unsent_ttl()).await;
         }

@@ -1,9 +1,11 @@
-//! Background repair and garbage collection of assets. The sweep fetches missing or damaged copies,
-//! deletes assets that have no grants, and removes what failed uploads and moved shards left behind.
+//! Background repair and garbage collection of assets (the sweep).
 //!
-//! It visits all slots in a fixed time, one asset at a time, so its cost is the same whether or not
-//! anything is broken. It derives all work from stored state, so after a crash the next round finds
-//! the same work again.
+//! The sweep fetches missing or damaged copies, deletes assets that are not granted to any
+//! conversation, and removes what failed uploads and moved shards left behind.
+//!
+//! It runs in rounds. A round visits all slots in a fixed time, one asset at a time, so its cost is
+//! the same whether or not anything is broken. The sweep derives all work from stored state, so
+//! after a crash the next round finds the same work again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -32,8 +34,8 @@ pub(crate) const SLOTS_PER_STEP: u16 = 64;
 /// Assets younger than this are not repaired, because their replication is probably still in
 /// flight.
 const REPAIR_MIN_AGE: Duration = Duration::from_secs(10);
-/// Upper bound on a round's duration while a node is leaving and waits for others to copy its
-/// assets.
+/// The longest time that a round may take while a node is leaving the cluster. That node cannot
+/// leave until the others have copied its assets.
 const DECOMMISSION_ROUND_MAX: Duration = Duration::from_secs(10);
 /// Each asset is verified against its digest once in this many rounds: once a day with ten-minute
 /// rounds.
@@ -146,8 +148,8 @@ impl AssetService {
         self.deps.shards.all_local().iter().flat_map(in_shard).collect()
     }
 
-    /// Runs `read` on this node's replica of `slot`, and returns the items that it finds to work
-    /// on.
+    /// Runs `read` on this node's replica of `slot`, and returns the items that `read` finds for
+    /// the sweep to work on.
     ///
     /// If the node cannot read the slot, the result is empty. The work is then left to the next
     /// round, or to the shard's new replicas.
@@ -173,7 +175,8 @@ impl AssetService {
             if is_leader && asset.is_unused() && self.is_expired(asset.created_at) {
                 self.delete_ungranted(id, &asset).await;
             } else if self.age_of(asset.created_at) >= REPAIR_MIN_AGE {
-                // Scrubbing is slow, so skip it while a leaving node is waiting.
+                // Verifying the digest (scrubbing) is slow, so skip it while a leaving node is
+                // waiting for its assets to be copied.
                 let scrub = state.is_due_for_scrub(id) && !self.deps.cluster.is_any_node_leaving();
                 self.verify_and_repair(id, &asset, scrub).await;
             }
@@ -370,8 +373,8 @@ impl AssetService {
                             orphans.insert(id);
                         }
                         Ok(Location::Nodes) if !self.is_replica(id.slot()) => surplus.push(id),
-                        // This copy was left behind by an upload during which the node stopped
-                        // before it could remove its local copy.
+                        // The asset is in the object store, so the local copy is a leftover. The
+                        // node stopped during the upload, before it could remove that copy.
                         Ok(Location::ObjectStore) if self.deps.objects.is_some() => {
                             self.remove_local_copy(id).await;
                         }

@@ -46,9 +46,11 @@ impl AssetService {
     ///
     /// # Errors
     /// `too_large`, `quota_exceeded`, `unsupported_media_type`, `rate_limited`, `overloaded`,
-    /// `unavailable`, or the error from reading the body. The data is then discarded. The exception
-    /// is `unknown_outcome`: the record may have been committed, so the data is kept, and the sweep
-    /// later removes it if there is no record.
+    /// `unavailable`, or the error from reading the body. In all of these cases the data is
+    /// discarded.
+    ///
+    /// After `unknown_outcome` the data is kept, because the record may have been committed. The
+    /// sweep later removes the data if there is no record.
     pub async fn upload(
         &self,
         request: UploadRequest,

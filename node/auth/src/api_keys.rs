@@ -1,10 +1,12 @@
 //! Verifies API keys and operator tokens against their hashes in the cluster config.
 //!
-//! As with sessions, a node trusts its local copy of the config only for a few seconds after a read
-//! barrier. So even a partitioned node, which cannot learn that a key was revoked, stops accepting
-//! that key. If a token is unknown, the node makes a read barrier and looks the token up again, so
-//! a new key works at once on every node. Concurrent barriers share one ReadIndex round, which
-//! bounds the work that unknown tokens cause.
+//! A node trusts its local copy of the config only for a few seconds after a read barrier has shown
+//! that the copy is up to date. Sessions are checked in the same way. A partitioned node cannot
+//! learn that a key was revoked, but its read barriers fail, so it too stops accepting the key.
+//!
+//! If a token is unknown, the node makes a read barrier and looks the token up again, so a new key
+//! works at once on every node. Concurrent barriers share one ReadIndex round, which bounds the
+//! work that unknown tokens cause.
 
 use std::sync::Arc;
 

@@ -1,12 +1,13 @@
-//! Authentication of bearer tokens, issued either by this cluster or by a trusted external issuer.
+//! Authenticates bearer tokens. A token is issued either by this cluster or by a trusted external
+//! *issuer*, such as an OpenID provider.
 //!
 //! A cluster token refers to a session that the user opened by signing in. For an external token,
 //! the account and the device are created through the Raft log on first use. A device that was
 //! signed out cannot sign in again with a token issued before the sign-out.
 //!
 //! An issuer's tokens can only sign in to accounts that were created by that issuer's tokens. The
-//! tokens of the application's issuer can also sign in to accounts that an API key provisioned
-//! (decision 0048).
+//! exception is the application's own issuer, whose tokens can also sign in to accounts that an API
+//! key provisioned (decision 0048).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,8 +93,8 @@ pub struct Authenticator {
     shards: Shards,
     /// Reads users' profiles and sessions, with a cache.
     pub profiles: Profiles,
-    /// Supplies the initial cursors of a new device, which is created when an external token first
-    /// names it.
+    /// Supplies the positions (cursors) at which a new device starts in the user's conversations.
+    /// Such a device is created when an external token first names it.
     pub lists: Arc<ConversationLists>,
     /// Reserves user ids.
     pub names: NameRegistry,
@@ -132,9 +133,10 @@ impl Authenticator {
         }
     }
 
-    /// Verifies `token` against the trusted issuer that it names, or otherwise against the
-    /// cluster's keys. `installation` is the client's name for its device. It is used only with an
-    /// issuer's token.
+    /// Verifies `token`. If the token names a trusted issuer, it is verified against that issuer's
+    /// keys, and otherwise against the cluster's keys.
+    ///
+    /// `installation` is the client's name for its device. It is used only with an issuer's token.
     ///
     /// # Errors
     /// If the token is invalid or expired, or the key to verify it is not available yet.
@@ -149,9 +151,9 @@ impl Authenticator {
             return Err(Problem::new(ProblemCode::Unauthenticated, detail));
         }
         let now = self.clock.now();
-        // Nodes of version 0.2 ignore `installation`, and would derive a different device id. A
-        // client must be the same device on every node, so all nodes ignore `installation` below
-        // feature level 3.
+        // Ignore `installation` below feature level 3. Nodes of version 0.2 may still be running,
+        // and they derive the device id without it. A client must get the same device id on every
+        // node.
         let installation = installation.filter(|_| self.cluster.level() >= FeatureLevel::THIRD);
         let verified = match self.issuers.verify_or_fetch(now, token, installation).await {
             Some(Ok(mut external)) => {
@@ -274,9 +276,9 @@ impl Authenticator {
     /// Rejects an external token that was issued before its device was last signed out, even if the
     /// device has signed in again since.
     ///
-    /// Also rejects a token whose issuer may not sign in to the account. An existing session does
-    /// not prove that it may: a client's installation name maps to the same device for every
-    /// issuer, so the session may have been opened with another issuer's token.
+    /// Also rejects a token whose issuer may not sign in to the account. This is checked even if
+    /// the device has a session, because that session may have been opened with another issuer's
+    /// token. A client's installation name maps to the same device for every issuer.
     ///
     /// # Errors
     /// `session_ended` or `unauthenticated` for such a token, or an error that prevented the check.
@@ -295,8 +297,8 @@ impl Authenticator {
 
     /// Checks that the account is active and the device still has a session.
     ///
-    /// A connection must use this check rather than the one that relies on cached profiles, because
-    /// the connection may have missed the event that ended its session.
+    /// A connection must use this check rather than `check_request_session`, which relies on cached
+    /// profiles. The connection may have missed the event that ended its session.
     ///
     /// # Errors
     /// As for [`Profiles::check_session`].
@@ -349,8 +351,8 @@ impl Authenticator {
                 outcome => require_accepted(&outcome).map(|()| None),
             };
         };
-        // The shard checks the account's origin too. Refusing here keeps such requests out of the
-        // Raft log.
+        // Check that the issuer may sign in to this account. The shard checks that too, but
+        // refusing here keeps such requests out of the Raft log.
         self.check_origin(issuer, &account.origin)?;
         match account.state {
             AccountState::Deleted => Err(Problem::from_code(ProblemCode::SessionEnded)),

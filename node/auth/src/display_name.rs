@@ -10,9 +10,11 @@ use icu_properties::props::{
 /// Only this many characters are looked at, which is far more than any name may have.
 const CHARS_MAX: usize = 4096;
 
-/// Returns `name` as one trimmed line that cannot override the direction of the text after it.
-/// A name without a visible character becomes empty, so that clients show their fallback.
-/// A grapheme cluster that is too long is cut.
+/// Returns `name` as one trimmed line that cannot override the writing direction of the text after
+/// it.
+///
+/// A name without a visible character becomes empty, so that clients show their fallback. A
+/// grapheme cluster that is too long is cut.
 pub fn normalize(name: &str) -> String {
     let line: String = name
         .chars()

@@ -70,8 +70,9 @@ pub struct ExternalToken {
     /// The device's name in the user's list of sessions. It is the token's `device` claim, or the
     /// issuer's name if there is no such claim.
     pub device_name: String,
-    /// The claim `iat`, or else `nbf`. For an `undated` token it is 0 until the authenticator has
-    /// looked up when the token was first presented.
+    /// When the token was issued: the claim `iat`, or else `nbf`. A token with neither (`undated`)
+    /// counts as issued when it was first presented, and this is 0 until the authenticator has
+    /// looked that up.
     pub issued_at: Timestamp,
     /// Set if the token has neither an `iat` nor an `nbf` claim.
     pub undated: Option<UndatedToken>,
@@ -136,12 +137,13 @@ impl Issuers {
         application.map(|trusted| &*trusted.config.issuer)
     }
 
-    /// Returns the issuer name to use in commands for an account of `origin`, when the token comes
+    /// Returns the issuer name to put in commands for an account of `origin`, when the token comes
     /// from the configured issuer `current`.
     ///
-    /// An account stores the `iss` of the token that created it, and its shard compares the issuer
-    /// in each command with that value. So if the stored value is one of the `previous_issuers` of
-    /// `current`, commands must use the stored value instead of `current`.
+    /// This matters after an issuer has changed its name. An account stores the `iss` of the token
+    /// that created it, and the account's shard compares the issuer in each command with that
+    /// value. So if the stored value is one of the `previous_issuers` of `current`, commands must
+    /// use the stored value instead of `current`.
     pub fn name_for<'a>(&self, current: &'a str, origin: &'a AccountOrigin) -> &'a str {
         match origin {
             AccountOrigin::Issuer(original) if self.successor_of(original) == Some(current) => {
@@ -252,8 +254,8 @@ impl TrustedIssuer {
         }
     }
 
-    /// Fetches the keys after none of them verified a token, unless that was done recently. Returns
-    /// whether the keys may have changed.
+    /// Fetches the issuer's keys again because none of the known keys verified a token. Does
+    /// nothing if that was done recently. Returns whether the keys may have changed.
     async fn fetch_on_miss(&self) -> bool {
         match self.source.read_on_miss().await {
             Some(loaded) => self.install_keys(loaded),

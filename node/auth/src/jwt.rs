@@ -53,8 +53,8 @@ pub(crate) fn verify(signature: &str, text: &str, key: &DecodingKey) -> bool {
     jsonwebtoken::crypto::verify(signature, text.as_bytes(), key, Algorithm::EdDSA).unwrap_or(false)
 }
 
-/// Refuses a token whose header has a JSON key that `serde_json` reserves. The key cannot simply be
-/// removed, because that would break the signature.
+/// Refuses a token whose header has one of the JSON keys that `serde_json` reserves for its own
+/// use. Such a key cannot simply be removed, because that would break the signature.
 fn check_header(token: &str) -> Result<()> {
     // Checking the first segment is enough. If the token has extra dots, the part that the library
     // treats as the header contains a dot, so its base64 decoding fails.

@@ -223,8 +223,8 @@ impl QueueTicket {
     fn acquire(queue: &Arc<HashQueue>, address: Option<IpAddr>) -> Result<Self, HashQueueFull> {
         let QueueCounts { total, by_address } = &mut *queue.counts.lock();
         let address_count = by_address.get(&address).map_or(0, |(count, _)| *count);
-        // An address is refused once it holds as many places as are still free, so it cannot crowd
-        // out other addresses.
+        // Refuse an address that already holds at least as many places in the queue as are still
+        // free. One address therefore cannot crowd out the others.
         if address_count >= queue.queued_max - *total {
             return Err(HashQueueFull { retry_after: RETRY_AFTER });
         }

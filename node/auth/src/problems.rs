@@ -15,8 +15,8 @@ pub fn from_token(error: TokenError) -> Problem {
             Problem::new(ProblemCode::Unavailable, "the cluster has no signing key yet")
                 .with_retry_after(Duration::from_secs(1))
         }
-        // Return a retryable error rather than 401, which would make the client sign in again or
-        // sign out.
+        // The token may be valid: this node may just not have learnt its key yet. So return a
+        // retryable error rather than 401, which would make the client sign in again or sign out.
         TokenError::NewerKey => Problem::new(
             ProblemCode::Unavailable,
             "this node does not have the token's signing key yet",

@@ -1,11 +1,13 @@
-//! Rate limits for messages (per user), HTTP requests (per address, user and device, or per API
-//! key) and password attempts, and admission control for messages. These count operations; what an
-//! operation costs is charged by [`runtime::cost`].
+//! Rate limits, and admission control for messages.
 //!
-//! The limits are deliberately generous: they stop a runaway client, not a busy one. A client within
-//! them is refused only by `admission`, while the node is short of capacity. All limits use
-//! monotonic time, so wall clock jumps have no effect. Each node counts independently, and a restart
-//! resets the counts.
+//! There are limits on messages (per user), on HTTP requests (per address, user and device, or per
+//! API key) and on password attempts. They count operations. What each operation costs is charged
+//! separately, by [`runtime::cost`].
+//!
+//! The limits are deliberately generous: they stop a runaway client, not a busy one. A client
+//! within them is refused only by `admission`, while the node is short of capacity. All limits use
+//! monotonic time, so wall clock jumps have no effect. Each node counts independently, and a
+//! restart resets the counts.
 
 mod admission;
 mod bucket;
@@ -226,8 +228,8 @@ impl RateLimits {
         self.rejected.take(now, address)
     }
 
-    /// Returns a handle for one connection or request of `sender`. Admission control must grant a
-    /// permit through this handle for each message.
+    /// Returns the handle through which one connection or request of `sender` asks admission
+    /// control for permits. Each message needs a permit.
     pub fn send_permits(&self, sender: Payer) -> SendPermits {
         self.admission.permits(sender)
     }
@@ -246,10 +248,13 @@ impl RateLimits {
 
     /// Begins a password attempt for `user`, unless a limit on failed attempts applies.
     ///
-    /// There are three limits. After repeated failures for this account from one address, that
-    /// address must wait for an exponentially growing time. All addresses that are not known for
-    /// the account share one allowance. And an address with too many failures across accounts is
-    /// throttled for every account.
+    /// There are three limits:
+    ///
+    /// - After repeated failures for this account from one address, that address must wait for an
+    ///   exponentially growing time.
+    /// - All addresses from which the account has not signed in recently share one allowance of
+    ///   attempts.
+    /// - An address with too many failures across accounts is throttled for every account.
     ///
     /// # Errors
     /// [`RateLimitError`] if the client must wait.

@@ -117,8 +117,11 @@ impl KeySet {
         Self::for_history_epoch(keys, 0)
     }
 
-    /// Prepares `keys`, oldest first, for a cluster whose state was restored `history_epoch` times.
-    /// Resume tokens from another history epoch are invalid.
+    /// Prepares `keys`, which are given oldest first, for a cluster whose state was restored
+    /// `history_epoch` times.
+    ///
+    /// The keys for resume tokens (with which clients reconnect) are derived from `history_epoch`,
+    /// so resume tokens from another history epoch are invalid.
     #[must_use]
     pub fn for_history_epoch(keys: &[SigningSeed], history_epoch: u64) -> Self {
         let epoch_domain = [RESUME_DOMAIN, &history_epoch.to_be_bytes()].concat();
@@ -341,8 +344,8 @@ impl TokenService {
         }
     }
 
-    /// Returns whether `presented`, which parsed as `token`, has a valid MAC. This rules out a
-    /// forgery by an attacker who knows only the device id.
+    /// Returns whether the refresh token `presented` has a valid MAC. `token` is its parsed form.
+    /// The MAC rules out a forgery by an attacker who knows only the device id.
     pub fn is_genuine(&self, token: &RefreshToken, presented: &str) -> bool {
         presented.starts_with(&token.payload())
             && self.keys.current().refresh_mac_key(presented).is_some()
@@ -353,8 +356,8 @@ fn encode_mac(key: &hmac::Key, text: &str) -> String {
     URL_SAFE_NO_PAD.encode(hmac::sign(key, text.as_bytes()))
 }
 
-/// Accepts only EdDSA. Expiry is checked in [`TokenService::verify`], with the node's injected
-/// clock.
+/// Returns the validation settings for access tokens, which accept only EdDSA. They do not check
+/// the expiry: [`TokenService::verify`] does that, with the node's injected clock.
 fn validation() -> Validation {
     let mut validation = Validation::new(Algorithm::EdDSA);
     validation.validate_exp = false;

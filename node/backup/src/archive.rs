@@ -22,8 +22,8 @@ use store::disk::Disk as _;
 use super::Error;
 use super::repository::{self, ARCHIVE_DIR, BackupRepository};
 
-/// Limits the archive to a share of the disk. The archive may use the space that other files do not
-/// occupy, divided by this number.
+/// The archive may use at most `1 / SPACE_SHARE_DIVISOR` of the disk space that other files do not
+/// occupy.
 const SPACE_SHARE_DIVISOR: u64 = 4;
 /// Files occupy whole blocks of this size. That matters for an idle cluster, whose archive files
 /// are small.
@@ -60,8 +60,8 @@ pub(crate) fn list_segments(dir: &Path) -> Result<Vec<ArchiveSegment>, Error> {
 
 /// Returns whether the archive of the backup directory `dir` takes more than its share of the disk.
 ///
-/// This check is needed because the users' storage quotas do not bound the archive's size: the
-/// archive also holds data that was later overwritten or deleted.
+/// The users' storage quotas do not bound the archive's size, because the archive also holds data
+/// that was later overwritten or deleted. So it needs this check of its own.
 pub(crate) fn is_oversized(dir: &Path) -> bool {
     let archive = dir.join(ARCHIVE_DIR);
     let space = || FsDisk::open_allowing_network_fs(&archive).ok()?.space();

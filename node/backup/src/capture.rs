@@ -4,28 +4,29 @@
 //! node's: see [`replicas`](super::replicas).
 //!
 //! The read order makes the backup consistent without stopping writes: **a reference is read before
-//! its target.**
+//! its target.** For example, a conversation is read before the accounts of its members.
 //!
 //! 1. First pass: every shard's rows, each shard at one log index.
 //! 2. Second pass: every shard's users and assets again, each at the same or a later index.
 //! 3. The data of those assets.
 //! 4. The metadata group (group 0).
 //!
-//! Both passes read only what has changed, see `shard_copy`.
+//! Both passes read only the rows that have changed since they were last copied; see `shard_copy`.
 //!
 //! Because of this order, the backup has these properties:
 //!
 //! * Every member of a conversation has an account.
-//! * Every operation that a shard's outbox has finished delivering is reflected in its user's
-//!   conversation list. Outbox entries that were pending stay pending, and applying one twice is
-//!   harmless.
+//! * A shard's outbox sends updates to the conversation lists of users in other shards. If the
+//!   backup shows an update as delivered, the user's list reflects it. An update that the backup
+//!   shows as pending is sent again after a restore, and applying it twice is harmless.
 //! * The key that signed a session's tokens is in group 0.
 //! * A message's asset has a record, unless the message was erased since.
 //!
 //! The users' rows are read later than the conversations, so they may be newer. A restore
 //! reconciles the resulting mismatches:
 //!
-//! * A device's start position may be after messages that are not in the backup.
+//! * The seq at which a device starts to receive a conversation may lie beyond the messages in the
+//!   backup.
 //! * A push mark, which records how far a push registration has been notified, may be too high.
 //! * A conversation list may lack a group that its user left after the first pass.
 //! * A user's erasure may count as finished, although the backup still has their content.
@@ -412,8 +413,8 @@ fn same_shards(before: &ClusterConfig, now: &ClusterConfig) -> bool {
         && now.shards.iter().all(is_same)
 }
 
-/// Returns a group's manifest section, without any rows yet. It records the log index at which the
-/// conversations were read, and the one at which the users and assets were read.
+/// Returns a group's section of the manifest, without any rows yet. The section records two log
+/// indexes: where the conversations were read, and where the users and assets were read.
 fn section_at(
     id: GroupId,
     slots: &Range<u16>,

@@ -1,10 +1,13 @@
-//! Consistency check of stored state, used by restore and by the scrubber. It verifies that every
-//! row decodes, that each conversation has no gaps and an unbroken hash chain, and that references
-//! resolve. After a restore it also reconciles user rows that are newer than the conversations they
-//! refer to, see `capture`.
+//! Checks the consistency of stored state. A restore uses it, and so does the scrubber, which
+//! verifies a running node's rows.
 //!
-//! Rows are read in key order: within a slot, conversation heads come first, then messages, then
-//! the rest. Only one slot's conversations are therefore held in memory.
+//! It verifies that every row decodes, that each conversation has no gaps and an unbroken hash
+//! chain, and that references resolve. After a restore, it also corrects (reconciles) user rows
+//! that are newer than the conversations they refer to. `capture` explains how a backup comes to
+//! have such rows.
+//!
+//! Rows are read in key order. Within a slot, the conversations' summary rows (heads) come first,
+//! then their messages, then the rest. So only one slot's conversations need to be held in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -131,8 +134,8 @@ impl<'a> StateChecker<'a> {
         Self { tables, is_local, report, slot: 0, conversations, user: None, fixes, inconsistent }
     }
 
-    /// Checks the slots `from..to` in one consistent view. Full batches of reconciled rows are
-    /// written only if `write_fixes` is set.
+    /// Checks the slots `from..to` in one consistent view. Reconciled rows are collected in a
+    /// batch. A full batch is written to the tables only if `write_fixes` is set.
     fn check_slots(&mut self, from: u16, to: u16, write_fixes: bool) -> Result<(), StoreError> {
         let range = keys::slot_range(from, to);
         let mut view = self.tables.view(KeyRange::new(range.start, range.end))?;
@@ -481,8 +484,8 @@ impl StateChecker<'_> {
         }
     }
 
-    /// If one of a device's start positions lies beyond the last seq of its conversation, lowers it
-    /// to that seq.
+    /// Reconciles a device's row, which stores the seq at which the device starts in each
+    /// conversation. A start that lies beyond the conversation's last seq is lowered to that seq.
     fn reconcile_device(
         &mut self,
         key: &Bytes,
@@ -507,7 +510,8 @@ impl StateChecker<'_> {
         Ok(Ok(()))
     }
 
-    /// Lowers a push mark to the conversation's last seq, so that future messages do not count as
+    /// Reconciles a push mark, which records up to which seq a push registration has been notified.
+    /// It is lowered to the conversation's last seq, so that future messages do not count as
     /// already notified.
     fn reconcile_push_mark(
         &mut self,
@@ -526,9 +530,9 @@ impl StateChecker<'_> {
         Ok(Ok(()))
     }
 
-    /// Reconciles an entry of a user's block list with the blocks row of the direct conversation,
-    /// from which the entry is copied. If the entry is newer than that row, it is reset to match
-    /// the row.
+    /// Reconciles an entry of a user's block list. The entry is a copy of the block that the two
+    /// users' direct conversation stores. If the copy is newer than the original, it is reset to
+    /// match.
     fn reconcile_block_list_entry(
         &mut self,
         key: &Bytes,
@@ -549,8 +553,8 @@ impl StateChecker<'_> {
         }))
     }
 
-    /// Ensures that a group is in its member's conversation list. The entry is missing if the user
-    /// left the group after the conversation was backed up.
+    /// Ensures that group `id` is in the conversation list of its member `user`. The list lacks the
+    /// group if the user left it after the group was backed up, but before the list was.
     fn ensure_listed(&mut self, id: ConversationId, user: &UserId) -> Result<(), StoreError> {
         let Some(ConversationProgress { head, .. }) = self.conversations.get(&id) else {
             return Ok(());

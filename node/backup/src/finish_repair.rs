@@ -20,8 +20,8 @@ use tokio::time::sleep;
 
 use crate::BackupService;
 
-/// How often to check whether there is a repair to finish, which is possible once all of its shards
-/// are running.
+/// How often to check whether there is a repair to finish. A repair can be finished once all of its
+/// shards are running.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum difference between the clocks of two leaders. A repair waits for more than twice
 /// this time.
@@ -107,7 +107,8 @@ async fn reconcile(
             propose_to_user(router, &user, &add).await?;
             activate(shards, conversation).await?;
         }
-        // The summary in the user's list may be older or newer than the conversation, so discard
+        // The entry in the user's conversation list may hold a summary of the conversation's state.
+        // After the repair, that summary may be older or newer than the conversation, so discard
         // it.
         Reference::ListEntry(user, conversation) => {
             propose_to_user(router, &user, &UserCommand::DiscardSummary { conversation }).await?;
@@ -116,9 +117,11 @@ async fn reconcile(
         Reference::DeliveryCursor(user, conversation, seq) => {
             let Some(repair) = repair_of(config, conversation.slot()) else { return Ok(()) };
             // If the user's delivery cursor is beyond the end of the restored conversation, move it
-            // back. The repaired shard is already accepting new messages, and the cursor must not
-            // skip those. So compare the cursor with the conversation's last seq from before the
-            // shard restarted, not with its current one.
+            // back.
+            //
+            // Use the conversation's last seq from before the shard restarted, not its current one.
+            // The repaired shard is already accepting new messages, and the cursor must not skip
+            // those.
             let restarted_after = Timestamp(repair.started_at_ms + CLOCK_SKEW_MAX_MS);
             let last_seq = shards.last_seq_before(conversation, restarted_after).await?;
             if seq > last_seq {
@@ -138,8 +141,10 @@ async fn reconcile(
     Ok(())
 }
 
-/// Makes a conversation mark its entry in every member's conversation list as live. Requests then
-/// read the conversation itself instead of the entry's summary, which may be out of date.
+/// Makes a conversation mark its entry in every member's conversation list as live.
+///
+/// For a live entry, requests read the conversation itself. They do not use the summary of the
+/// conversation that the entry stores, which may be out of date.
 async fn activate(shards: &Shards, id: chat::ConversationId) -> Result<(), Problem> {
     let command = proto::Command::SetActivity { id, step: proto::ActivityStep::Activate };
     propose(shards.router(), id.slot(), command.encode()).await.map(drop)

@@ -72,8 +72,8 @@ impl Layers {
                 Ok(())
             };
             let mut intact = Vec::new();
-            // The keys of a damaged index chunk are unknown, but they lie between the keys of its
-            // readable neighbours.
+            // It is unknown which keys a damaged index chunk covered. But they lie between the keys
+            // of the readable index chunks before and after it.
             let mut damaged_indexes = Vec::new();
             let mut start = Bytes::new();
             for index in layer {

@@ -15,10 +15,11 @@ use crate::Error;
 pub struct Losses {
     /// The files that were skipped. If there is none, nothing was lost.
     pub files: Vec<SkippedFile>,
-    /// The conversations that were lost, each with its users or its group's id if those are known.
+    /// The conversations that were lost. Each has a description with its users or its group's id,
+    /// if those are known.
     ///
-    /// A lost conversation is not listed if its entries in all members' conversation lists were
-    /// lost too.
+    /// A lost conversation is missing here if its entries in the conversation lists of all its
+    /// members were lost too.
     pub conversations: BTreeMap<ConversationId, Option<String>>,
     /// For each conversation that was restored, the ranges of messages that were lost and replaced
     /// by a notice.

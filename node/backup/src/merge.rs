@@ -1,11 +1,12 @@
-//! Disaster recovery when no surviving node has every shard: builds a new cluster from the newest
-//! copy of each shard, which is in a survivor's data directory or in a backup.
+//! Disaster recovery when no surviving node has every shard. It builds a new cluster from the
+//! newest copy of each shard, which is either in a surviving node's data directory or in a backup.
 //!
-//! This is a restore with more sources. It prepares an empty data directory in the same way, and
+//! This is a restore with more sources. Like a restore, it prepares an empty data directory. It
 //! leaves the survivors usable, so an interrupted or mistaken merge can be repeated. The result
 //! depends only on the sources, so every bootstrap node that merges them prepares the same state.
 //!
-//! Invariant: a shard without a copy is refused unless the operator has accepted its loss by id.
+//! Invariant: if there is no copy of some shard, the merge is refused, unless the operator has
+//! accepted the loss of that shard by its id.
 
 mod repair;
 

@@ -121,8 +121,8 @@ fn in_upload_order<'a>(names: impl Iterator<Item = &'a String>) -> Vec<&'a Strin
 /// If a backup needs a chunk that is damaged or missing locally, the mirror's copy of that chunk is
 /// kept.
 ///
-/// `cached` is the mirror's content after the previous call. If it is `None`, the object store is
-/// listed, which is slow for a large mirror.
+/// `cached` lists the files that the mirror had after the previous call. If it is `None`, the
+/// object store is asked for a listing, which is slow for a large mirror.
 pub(crate) async fn push(
     repo: &BackupRepository,
     objects: &ObjectStoreClient,
@@ -139,8 +139,9 @@ pub(crate) async fn push(
     };
     let mut stats = TransferStats::default();
     for name in in_upload_order(local.keys().filter(|name| remote.get(*name) != local.get(*name))) {
-        // Check a chunk before uploading it. A damaged upload would never be replaced, because
-        // files are compared by length and a repaired chunk has the same length.
+        // Check a chunk before uploading it, because a damaged copy in the mirror would never be
+        // replaced. Files are compared only by length, and the chunk has the same length after it
+        // has been repaired locally.
         if let Some(chunk) = chunk_name(name) {
             let chunk = DataChunkRef { name: chunk, bytes: local[name] };
             let is_mirrored = remote.contains_key(name);
@@ -182,8 +183,8 @@ pub(crate) async fn push(
 /// Checks a chunk before it is uploaded, and fails if it is damaged.
 ///
 /// A chunk that cannot be read with the repository's key is not necessarily damaged: it may belong
-/// to a backup that uses another key. If the directory has such a backup, the chunk passes the
-/// check, unless uploading it would replace a copy in the mirror.
+/// to a backup that uses another key. So an unreadable chunk passes the check if the directory has
+/// such a backup, and the upload would not overwrite a copy that is already in the mirror.
 fn check_upload(
     repo: &BackupRepository,
     chunk: &DataChunkRef,

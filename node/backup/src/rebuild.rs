@@ -120,8 +120,8 @@ impl BackupReader<'_> {
         })
     }
 
-    /// Writes the rows of all shards into empty tables and applies `replay`. Assets get their
-    /// holders in the new cluster, which has `config`.
+    /// Writes the rows of all shards into empty tables and applies `replay`. `config` is the new
+    /// cluster's config, which determines the nodes that are recorded as holding each asset.
     pub(crate) fn restore_shards(
         &self,
         tables: &Arc<dyn Tables>,
@@ -307,9 +307,9 @@ impl BackupReader<'_> {
         let mut all_skipped = Vec::new();
         for (kind, base, restored) in parts {
             let (read, skipped) = self.read_layers(restored, sink)?;
-            // The stored checksum covers the rows of the backup's first pass, which are in `base`.
-            // If the second pass changed them, the restored layers differ, and `base` must be read
-            // too in order to verify the checksum.
+            // The stored checksum covers the rows as the backup's first pass read them, which are
+            // in `base`. If the second pass changed these rows, `restored` differs from `base`.
+            // Then `base` must be read too, in order to verify the checksum.
             let is_summed = base == restored;
             if is_summed {
                 summary += read;

@@ -6,8 +6,8 @@
 //! timestamps are later than the target time. This point is called the cut.
 //!
 //! Leaders' clocks differ, so cutting by timestamp alone could leave a conversation with a member
-//! who has no account yet. The end of an archive segment is consistent whatever the clocks say, so
-//! the cut is made between two segment ends:
+//! who has no account yet. The archive consists of segments, and the end of each segment is a
+//! consistent state whatever the clocks say. So the cut is made between two segment ends:
 //!
 //! * Everything up to the last segment end before the target is applied.
 //! * From there to the next segment end, commands with a timestamp after the target are skipped.
@@ -17,11 +17,11 @@
 //!   depend on something after the cut. The cluster repeats that work after the restore, which is
 //!   harmless.
 //! * Splits are applied regardless of their time, because the new group's entries are in a separate
-//!   log. Users cannot observe this.
+//!   log. Users cannot tell that a shard was split too early.
 //!
-//! If the target equals a segment's start time, that whole segment is applied. So restoring to the
-//! end of the archive is the same as restoring to a fixed time, the start of the last segment.
-//! Other bootstrap nodes that restore to that time reach the same state, even if segments were
+//! If the target equals a segment's start time, that whole segment is applied. A restore to the end
+//! of the archive therefore corresponds to a fixed target time: the start of the last segment.
+//! Other bootstrap nodes can restore to that time and reach the same state, even if segments were
 //! added since.
 //!
 //! If a backup took long, it may be ahead of a segment's end in some shards and behind it in
@@ -55,7 +55,8 @@ pub(crate) type HoldersOfSlot<'a> = &'a dyn Fn(u16) -> BTreeSet<Holder>;
 /// The archive segments needed to roll a backup forward to a target time.
 pub(crate) struct LogReplay {
     repo: BackupRepository,
-    /// Oldest first. The last one started at or after the target, if such a segment exists.
+    /// The segments, oldest first. The last one is the first that started at or after the target
+    /// time, if such a segment exists.
     segments: Vec<Manifest>,
     /// Index of the last segment that is applied in full.
     last_full: Option<usize>,
@@ -78,7 +79,8 @@ struct ReplayBounds {
     consistent: ShardIndexes,
     /// Entries after this are never applied.
     last: ShardIndexes,
-    /// The key ranges, in any shard, whose rows the restore has skipped because of damaged chunks.
+    /// The key ranges whose rows the restore has skipped because of damaged chunks. The list covers
+    /// all shards.
     gaps: Vec<RowGap>,
 }
 
@@ -91,7 +93,8 @@ struct ShardReplay {
     /// Set once an entry is stamped later than the target time.
     past_target: bool,
     entries: Vec<CommittedEntry>,
-    /// The groups that the last buffered entry splits off, with their slots.
+    /// The new groups that the last buffered log entry creates by splitting this shard, with their
+    /// slots.
     splits: Vec<(GroupId, Range<u16>)>,
 }
 
@@ -130,8 +133,9 @@ impl LogReplay {
             }
         }
         let to_ms = segments.last().map_or(to_ms, |last| last.started_at_ms.min(to_ms));
-        // Compare both the start and the end of a segment with the target. The end may be the
-        // earlier time, if the clock jumped back while the segment was being written.
+        // A segment lies before the target only if both its start and its end do. Checking the end
+        // alone is not enough: it may be the earlier time, if the clock jumped back while the
+        // segment was being written.
         let is_before_target = |segment: &Manifest| {
             segment.started_at_ms == to_ms
                 || segment.started_at_ms.max(segment.ended_at_ms) <= to_ms
@@ -408,8 +412,8 @@ impl ShardReplay {
         })
     }
 
-    /// Buffers the next expected entry and ignores an earlier one. Returns `false` if there is a
-    /// gap before `entry`.
+    /// Buffers `entry` if it is the next log entry to replay, and ignores it if it has a lower
+    /// index. Returns `false` if entries are missing before `entry`.
     fn push(
         &mut self,
         entry: ArchivedEntry,
@@ -448,8 +452,9 @@ impl ShardReplay {
         holders: HoldersOfSlot<'_>,
     ) -> Result<Bytes, DecodeError> {
         let entry = proto::decode_entry(payload)?;
-        // An entry's timestamp is ignored if its segment is applied in full. Such an entry can
-        // appear to be after the target only because its leader's clock was ahead.
+        // Note when the replay passes the target time. Timestamps are ignored in the segments that
+        // are applied in full. An entry there can seem to be after the target only because its
+        // leader's clock was ahead.
         self.past_target |= index > self.bounds.consistent.conversations && entry.at_ms > to_ms;
         let mut commands = Vec::with_capacity(entry.commands.len());
         for bytes in entry.commands.into_iter().filter(|command| !is_simulated_command(command)) {
@@ -473,8 +478,8 @@ impl ShardReplay {
     }
 }
 
-/// Rewrites an asset creation to have `holders`, and drops `AddHolder` commands. Other commands are
-/// unchanged.
+/// Adapts a command to the new cluster's nodes. A command that creates an asset gets the new
+/// `holders`, and `AddHolder` commands are dropped. Other commands are unchanged.
 fn with_holders(holders: HoldersOfSlot<'_>, mut command: Command, bytes: Bytes) -> Option<Bytes> {
     match &mut command {
         Command::Asset { command: AssetCommand::AddHolder { .. }, .. } => None,

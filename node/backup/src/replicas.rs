@@ -1,8 +1,10 @@
 //! Reads the rows and log entries of any shard for a backup, from this node's replica or from
 //! another node's. Also answers such requests from other nodes.
 //!
-//! Rows come from a view that the replica opens after a read barrier, and that the backup then
-//! reads page by page. No page is requested twice: after any failure, the backup opens a new view.
+//! Rows come from a *view*, a consistent snapshot that the replica opens after a read barrier. The
+//! backup reads the view page by page. No page is requested twice: after any failure, the backup
+//! opens a new view.
+//!
 //! A node answers only if it holds the shard, so a shard that it does not hold is never mistaken
 //! for an empty one. Only the replica that served the previous backup can list the changes since
 //! that backup, so it is asked first.
@@ -101,7 +103,8 @@ pub(crate) struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
-    /// Returns the applied position, or fails if the replica is not the expected shard.
+    /// Returns the replica's applied log position. Fails if the replica does not belong to `group`,
+    /// or does not have exactly `slots`.
     fn position_in(&self, group: GroupId, slots: &Range<u16>) -> Result<AppliedPosition, Error> {
         let is_expected = self.group == group.0 && self.slots == *slots;
         is_expected.then_some(self.applied).ok_or(Error::LayoutChanged)
@@ -453,9 +456,9 @@ impl ShardReplicas {
     ) -> Result<OpenedView, QueryError> {
         let group = self.deps.raft.group(shard.group()).ok_or_else(unavailable)?;
         let (state, rows) = group.view().await.map_err(|_| unavailable())?;
-        // The node marks a replica as released before it changes the replica's slots or deletes its
-        // rows. So if the replica is still not released after the view was opened, the view has all
-        // of the shard's rows.
+        // Check that the view has all of the shard's rows. A node marks a replica as released
+        // before it changes the replica's slots or deletes its rows. So the view is complete if the
+        // replica is still not released after the view was opened.
         if shard.is_released() {
             return Err(unavailable());
         }

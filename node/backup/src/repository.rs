@@ -50,11 +50,11 @@ const TEMP_SUFFIX: &str = ".part";
 /// the object store would delete the mirror's intact copy too.
 const DAMAGED_SUFFIX: &str = ".damaged";
 const ZSTD_LEVEL: i32 = 1;
-/// A backup leaves a tenth of its disk or `MIN_FREE_BYTES` free, whichever is less, because the
-/// journal may be on the same disk.
+/// A backup must leave some space free, because the journal may be on the same disk. It leaves a
+/// tenth of the disk or `MIN_FREE_BYTES`, whichever is less.
 ///
-/// A tenth is twice the threshold at which the journal considers the disk low on space. The 2 GiB
-/// of `MIN_FREE_BYTES` are what is written in a busy hour.
+/// A tenth is twice the threshold at which the journal considers the disk low on space.
+/// `MIN_FREE_BYTES`, 2 GiB, is the amount written in a busy hour.
 const MIN_FREE_DIVISOR: u64 = 10;
 const MIN_FREE_BYTES: u64 = 2 << 30;
 
@@ -118,7 +118,8 @@ pub fn list(root: &Path) -> Result<Vec<ListedBackup>, Error> {
         }
     }
     // Sort by start time, not by name. A name may come from a clock that was ahead. Start times are
-    // taken from the log archive, whose times always ascend.
+    // reliable for ordering, because they are taken from the log archive, whose times always
+    // ascend.
     listed.sort_by_key(|(started_at_ms, _)| *started_at_ms);
     Ok(listed.into_iter().map(|(_, listed)| listed).collect())
 }
@@ -387,11 +388,11 @@ impl BackupRepository {
         Ok(manifest)
     }
 
-    /// Reads, verifies and decrypts a chunk that a manifest references.
+    /// Reads, verifies and decrypts a chunk that a manifest references directly.
     ///
-    /// Unlike [`Self::read`], it also compares the SHA-256, and never marks the chunk as damaged.
-    /// The mark only keeps later backups from reusing a chunk unread, and no backup reuses this
-    /// kind of chunk without reading it.
+    /// Unlike [`Self::read`], it also compares the SHA-256, and it never marks the chunk as
+    /// damaged. The mark exists to stop later backups from reusing a chunk without reading it. This
+    /// kind of chunk is always read before it is reused, so it needs no mark.
     pub(crate) fn get(&self, chunk: &ChunkRef) -> Result<Chunk, Error> {
         let ciphertext = self.read_ciphertext(chunk.name, chunk.bytes)?;
         if sha256(&ciphertext) != chunk.sha256 {
@@ -406,8 +407,8 @@ impl BackupRepository {
     /// Reads, verifies and decrypts a chunk that another chunk references. Such a reference has no
     /// SHA-256.
     ///
-    /// Backups reuse such chunks without reading them. So if this handle belongs to a
-    /// `PacedRepository`, it marks a chunk that it finds damaged.
+    /// Later backups reuse such chunks without reading them, and would not notice any damage. So if
+    /// this handle belongs to a `PacedRepository` and finds the chunk damaged, it marks the chunk.
     pub(crate) fn read(&self, chunk: &DataChunkRef) -> Result<Chunk, Error> {
         let ciphertext = self.read_ciphertext(chunk.name, chunk.bytes);
         let result = ciphertext.and_then(|ciphertext| self.decrypt(chunk.name, &ciphertext));
@@ -676,15 +677,15 @@ impl BackupRepository {
 
 /// Returns when a backup was taken: the earlier of its start time and its end time.
 ///
-/// The start time can be wrong, because it is taken from the log archive, whose times never go
-/// back. Once a clock has been ahead, the archive has times in the future, and later start times
+/// The start time alone can be too late. It is taken from the log archive, whose times never go
+/// back. If a clock was once ahead, the archive has times in the future, and later start times
 /// continue from those, a millisecond apart. End times always come from the current clock.
 fn effective_time_ms(result: &Result<Manifest, Error>) -> u64 {
     result.as_ref().map_or(0, |manifest| manifest.started_at_ms.min(manifest.ended_at_ms))
 }
 
-/// Returns the index of the first of `times` (oldest first) whose successor is less than
-/// `min_gap_ms` later.
+/// Picks a backup to prune from a burst: returns the index of the first of `times` (oldest first)
+/// whose successor is less than `min_gap_ms` later.
 ///
 /// Never selects one of the last two backups, because the log archive is retained for those.
 fn first_closely_followed(times: &[u64], min_gap_ms: u64) -> Option<usize> {

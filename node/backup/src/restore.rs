@@ -133,7 +133,8 @@ pub(crate) struct RestorePlan {
     repo: BackupRepository,
     pub(crate) manifest: Manifest,
     pub(crate) replay: LogReplay,
-    /// The backup key's file. The new cluster keeps this key, so the operator's copy stays valid.
+    /// The file that holds the backup key. The new cluster keeps using this key, so the operator's
+    /// copy of it stays valid.
     pub(crate) key_file: PathBuf,
 }
 
@@ -233,7 +234,8 @@ pub fn verify(source: &RestoreSource, scratch: &Path) -> Result<VerifyResult, Er
     let addresses =
         Addresses { client: address.clone(), peer: address.clone(), operations: address };
     let bootstrap_node = NodeSpec { addresses, zone: None, weight: 1 };
-    // The name only has to differ from that of the backed-up cluster.
+    // Choose a name for the temporary cluster. Any name will do, as long as it differs from that of
+    // the backed-up cluster.
     let name = if manifest.cluster == SCRATCH_CLUSTER { "verified" } else { SCRATCH_CLUSTER };
     let bootstrap = RestoreSpec {
         cluster: new_cluster_id(name, &manifest.cluster)?,
@@ -301,7 +303,8 @@ pub fn restore(
 }
 
 impl NewNode<'_> {
-    /// Prepares the data directory with the state that `rebuild` writes, if that passes the check.
+    /// Prepares the data directory with the state that `rebuild` writes, provided that this state
+    /// passes the consistency check.
     pub(crate) fn prepare(
         self,
         rebuild: impl FnOnce(&StagedNode<'_>) -> Result<RebuiltState, Error>,
@@ -418,8 +421,8 @@ impl NewNode<'_> {
 /// Checks the state, deletes the shards that are not placed on `node`, and initializes the logs of
 /// the remaining groups.
 ///
-/// The logs are created last, because a log that starts at an index implies that the state before
-/// that index is durable.
+/// The logs are created last. A log that starts at some index promises that the state up to that
+/// index is durable, so the state must be complete first.
 fn check_and_create_logs(
     storage: &NodeStorage,
     rebuilt: &RebuiltState,

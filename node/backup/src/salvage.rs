@@ -1,19 +1,19 @@
 //! Makes the rows of a restore usable after it has skipped damaged chunks.
 //!
 //! A chunk holds a range of keys, which can start and end anywhere. It may hold messages 200 to 900
-//! of one conversation, or the members of a group but not its messages. A node cannot serve the
-//! rows that remain without such a chunk, because its state machines rely on rows that agree with
-//! each other. So:
+//! of one conversation, or the members of a group but not its messages. Without such a chunk, the
+//! remaining rows may contradict each other, and a node's state machines rely on rows that agree.
+//! The rows are therefore repaired as follows:
 //!
 //! * A lost message is replaced by a notice, and the hash chain is computed again from there.
 //! * A conversation is removed if its rows other than the messages are inconsistent.
 //! * A user keeps what is left of their conversation list, unless the account itself is lost.
 //! * A shard that has lost its own state gets an empty outbox and event feed.
 //!
-//! If the chunk belongs to an incremental backup, its rows are restored in the older version that
-//! the earlier backups have. This cannot bring back erased text, because an erasure also removes
-//! the row from the earlier layers (see `layers`). So if the damaged chunk held a message's
-//! deletion, no version of that message remains, and it counts as lost.
+//! If the damaged chunk belongs to an incremental backup, its rows are restored in the older
+//! version that the earlier backups have. This cannot bring back erased text, because an erasure
+//! also removes the row from the earlier layers (see `layers`). So if the damaged chunk held a
+//! message's deletion, no version of that message remains, and it counts as lost.
 //!
 //! The result depends only on the rows, so all bootstrap nodes that skip the same chunks get the
 //! same state.
@@ -71,7 +71,8 @@ pub(crate) fn salvage_rows(
     Ok(())
 }
 
-/// Returns whether a command from the archived log may be applied despite `gaps`.
+/// Returns whether a command from the archived log may be applied, although the rows in the key
+/// ranges `gaps` may be missing.
 ///
 /// A command is not applied to a conversation that may lack rows. Such a conversation may refuse a
 /// message that it originally accepted. All later messages would then get different seqs, so a
@@ -194,8 +195,9 @@ fn replace_lost_messages(
     let mut chain = match tables.get(&keys::chain_checkpoint(id))? {
         Some(checkpoint) => row::decode_chain_checkpoint(&checkpoint).map_err(undecodable)?,
         None if head.expired == Seq(0) => Chain::default(),
-        // The checkpoint with the hash chain's value after the expired messages is lost. No data
-        // remains against which the checkpoint could be verified, so any value will do.
+        // The chain checkpoint is lost. It stored the value of the hash chain at the last expired
+        // message. The expired messages are gone, so nothing can verify that value, and any value
+        // will do.
         None => {
             put_row(tables, keys::chain_checkpoint(id), row::encode_chain_checkpoint(&head.chain))?;
             head.chain

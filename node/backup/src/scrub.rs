@@ -1,12 +1,15 @@
-//! Background scrubber that checks every row on this node once a day, with the same checks as a
-//! restore, to detect corruption before the data is needed. Each slot is read in one consistent
-//! view. Assets are checked by their own sweep, and journal records by the `journal` submodule.
+//! Background scrubber that checks every row on this node once a day, to detect corruption before
+//! the data is needed.
 //!
-//! Only the slots that this node holds are checked, and only references into those.
+//! It runs the same checks as a restore, and reads each slot in one consistent view. Only the slots
+//! that this node holds are checked, and only the references that point into those slots. Assets
+//! are checked by their own sweep, and journal records by the `journal` submodule.
 //!
-//! Rows are spread evenly over slots, so each slot gets the remaining time divided by the
-//! remaining slots. If reading a slot takes longer, there is no pause, and the background runtime's priority
-//! keeps it from delaying messages. If a round takes longer than a day, a warning is logged.
+//! One pass over all slots is a *round*. Rows are spread evenly over slots, so each slot gets the
+//! round's remaining time divided by the remaining slots. If reading a slot takes longer than that,
+//! the scrubber goes on without a pause. It still does not delay messages, because it runs at the
+//! background runtime's low priority. If a round takes longer than a day, a warning is logged.
+//!
 //! Progress is stored in the tables, and a restart resumes from there.
 
 pub(crate) mod chunks;
@@ -146,8 +149,8 @@ pub(crate) async fn scrub_slot(
     };
     let mut result = check().await;
     if result.as_ref().is_err_and(StoreError::is_damage) {
-        // The table engine has already recorded the damage, which is repaired and reported
-        // elsewhere. Only count it here.
+        // The table engine has already recorded this damage. Other code repairs and reports it, so
+        // only count it here.
         return metrics::counter!("synod_scrub_corruptions_total").increment(1);
     }
     if has_problems(&result) {

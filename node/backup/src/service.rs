@@ -90,8 +90,8 @@ struct ServiceInner {
     deps: BackupDeps,
     started: Instant,
     state: Mutex<RunState>,
-    /// Serializes changes to the log archive, and caches the file index of its mirror once that is
-    /// known.
+    /// A lock that serializes changes to the log archive. It also caches the list of files in the
+    /// archive's mirror in the object store, once that list is known.
     archive: tokio::sync::Mutex<Option<mirror::FileIndex>>,
     /// Held during a step of the scrub, and by any task that adds or removes backups. Lock it
     /// before `archive`.
@@ -123,10 +123,11 @@ struct RunState {
 }
 
 impl RunState {
-    /// Allocates a backup id from the first second at or after `at_ms` that no other id uses.
+    /// Allocates a backup id. An id contains a time in whole seconds, and this uses the first
+    /// second at or after `at_ms` that no other id has.
     ///
-    /// A new backup must never replace another, even though a backup can take less than a second
-    /// and a clock can step back.
+    /// Using `at_ms` as it is could make a new backup replace another, because a backup can take
+    /// less than a second and a clock can step back.
     fn allocate_id(&mut self, mut at_ms: u64, node: u64) -> BackupId {
         loop {
             let id = format!("{}-n{node}", time::compact(at_ms));
@@ -242,8 +243,8 @@ impl BackupService {
         Ok(id)
     }
 
-    /// Runs this backup's share of the scrub, and then takes the backup. The backup thus does not
-    /// reuse any chunk that the scrub has found damaged.
+    /// Takes a backup, after first rereading a share of the stored chunks (the scrub). The backup
+    /// thus does not reuse any chunk that the scrub has found damaged.
     async fn take_backup(&self, id: &BackupId, at_ms: u64) -> Result<(), Error> {
         let _guard = self.0.scrub.lock().await;
         Box::pin(self.scrub_for_backup()).await;
@@ -263,7 +264,8 @@ impl BackupService {
                     tracing::info!(backup = %id, "the backup starts again because a shard was split");
                     tokio::time::sleep(SPLIT_PAUSE).await;
                 }
-                // The chunk is now marked as damaged, so the next attempt does not reuse it.
+                // The attempt found a damaged chunk, and marked it as damaged. The next attempt
+                // therefore does not reuse it.
                 Err(Error::Damaged { what }) => {
                     tracing::warn!(backup = %id, what, "the backup starts again without a damaged chunk");
                 }
@@ -548,13 +550,13 @@ fn set_mirrored_gauge(started_at_ms: Option<u64>) {
 /// Returns the time until a backup is due: `interval` after the previous one or, for the first,
 /// shortly after node start.
 fn due_in(times: &[BackupTimes], now_ms: u64, interval: Duration, uptime: Duration) -> Duration {
-    // Ignore times in the future, so that a clock that was once ahead does not postpone backups for
-    // years.
+    // Find when the latest backup was taken. Ignore times in the future, so that a clock that was
+    // once ahead does not postpone backups for years.
     //
-    // After a clock has been ahead, start times stay in the future, because they continue from the
-    // log archive's times. End times come from the current clock. So take the earlier of the two.
-    // If only start times were used, every new backup would be ignored: backups would run back to
-    // back, and the old ones would be pruned.
+    // For each backup, use the earlier of its start time and its end time. End times come from the
+    // current clock. Start times continue from the log archive's times, so they stay in the future
+    // after a clock has been ahead. If only start times were used, every new backup would be
+    // ignored. Backups would then run back to back, and the old ones would be pruned.
     let taken_at = times.iter().map(|(started_at_ms, ended_at_ms)| *started_at_ms.min(ended_at_ms));
     match taken_at.filter(|at_ms| *at_ms <= now_ms).max() {
         Some(last) => interval.saturating_sub(Duration::from_millis(now_ms - last)),

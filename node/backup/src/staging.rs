@@ -1,5 +1,8 @@
-//! The staging directory in which a restore prepares its data. It lies inside the data directory,
-//! which may be a mount point and so cannot be renamed.
+//! Manages the staging directory, in which a restore prepares its data.
+//!
+//! The staging directory lies inside the data directory. A restore cannot prepare its data
+//! elsewhere and then swap the directories, because the data directory may be a mount point, which
+//! cannot be renamed.
 //!
 //! Invariant: no node starts while the staging directory, `restoring`, has any content. Once the
 //! data is complete and durable, the directory's entries are moved up into the data directory one

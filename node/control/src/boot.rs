@@ -27,7 +27,8 @@ use crate::identity::{self, IdentityError, bootstrap_node};
 
 /// Delay between attempts in the loops of this module.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// While a node with an empty disk waits, it logs the reason once per this many attempts.
+/// A node with an empty disk retries its startup check until it may start. It logs why it is
+/// waiting once per this many attempts.
 const ATTEMPTS_PER_LOG_LINE: u32 = 50;
 
 /// Why the metadata group could not start on this node.
@@ -194,8 +195,10 @@ impl EmptyDiskCheck<'_> {
     }
 }
 
-/// Returns whether a cluster exists, or `None` if that is unknown. `responses` says for each other
-/// bootstrap node whether it has cluster state, or has `None` if it did not respond.
+/// Returns whether a cluster exists, or `None` if that is unknown.
+///
+/// `responses` has one element for each other bootstrap node: whether that node has cluster state,
+/// or `None` if it did not respond.
 ///
 /// The result is `false` only if all nodes have responded. The nodes that responded without state
 /// may have lost their disks too, and any node that has not responded could be the one that still
@@ -251,8 +254,8 @@ pub async fn register_identity(
     }
 }
 
-/// Returns the preferred leader of group 0: the first voter in the config or, without a config, the
-/// first bootstrap node or this node.
+/// Returns the preferred leader of group 0, which is the first voter in the cluster config. If
+/// there is no config yet, it is the first bootstrap node, or else this node.
 fn preferred_leader(
     configured: Option<&ClusterConfig>,
     start_mode: &StartMode,
@@ -379,8 +382,9 @@ mod tests {
         let cases: [(&[Option<bool>], Option<bool>); 7] = [
             (&[], Some(false)),
             (&[EMPTY, EMPTY], Some(false)),
-            // The node that does not respond and the checking node are a majority. They may have
-            // bootstrapped a cluster before the checking node lost its disk.
+            // The result is unknown. The checking node and the node that does not respond form a
+            // majority of the three nodes. These two may have bootstrapped a cluster before the
+            // checking node lost its disk.
             (&[NO_RESPONSE, EMPTY], None),
             (&[NO_RESPONSE, NO_RESPONSE], None),
             // Likewise, three of five nodes may have bootstrapped a cluster, and two of them may

@@ -35,7 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(10 * 60);
 /// A round never starts ahead of schedule if the tables have less garbage than this.
 const GARBAGE_BYTES_MIN: u64 = 16 << 20;
-/// A round starts early when it rewrites at most this many bytes for each byte that it frees.
+/// A round starts ahead of schedule if it would rewrite at most this many bytes for each byte that
+/// it frees.
 const REWRITE_RATIO_MAX: u64 = 4;
 /// Free space that a round needs for new journal segments.
 const JOURNAL_HEADROOM_BYTES: u64 = 128 << 20;
@@ -218,7 +219,8 @@ impl Compactor {
             self.record_round(now).await;
             return Duration::ZERO;
         };
-        // A torn file, or a time in the future, makes a round due at once.
+        // If the file was only partly written, or holds a time in the future, the time of the last
+        // round is unknown. Return the maximum, so that a round is due at once.
         let Some(last) = text.trim().parse().ok().filter(|last: &u64| *last <= now.0) else {
             return Duration::MAX;
         };

@@ -55,11 +55,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A replica that has not hashed its rows within this time is left out.
 const HASH_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
-/// The maximum rate at which rows are read for hashing. It applies to table engines that keep no
-/// summaries of their rows, and is lifted if a digest takes too long.
+/// The maximum rate at which rows are read for hashing. Without a limit, the node would read at
+/// full speed all the time, because a busy group is compared so often.
 ///
-/// A busy group is compared so often that, without the limit, the node would be reading at full
-/// speed all the time.
+/// The limit applies to table engines that keep no summaries of their rows. It is lifted if a
+/// digest takes too long.
 const BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// Minimum time between automatic repairs of one replica. Recurring divergence needs an operator to
@@ -85,9 +85,10 @@ pub struct DigestSchedule {
     pub apply_timeout: Duration,
     /// How long the leader waits for a replica's digest before it leaves the replica out.
     pub hash_timeout: Duration,
-    /// Maximum rate at which rows are read, in bytes per second. Each digest may be read at this
-    /// rate for a share of `interval_max`. After that time, its remaining rows are read at full
-    /// speed.
+    /// Maximum rate at which rows are read for a digest, in bytes per second.
+    ///
+    /// The limit applies only for a while: each digest gets a share of `interval_max`. If the
+    /// digest is not finished by then, its remaining rows are read at full speed.
     pub bytes_per_second: u64,
     /// Whether rows are read on a blocking thread instead of in the async task.
     pub use_blocking_thread: bool,
@@ -113,11 +114,11 @@ impl Default for DigestSchedule {
 }
 
 impl DigestSchedule {
-    /// Returns how long each digest may be read at the limited rate `bytes_per_second`, if there
-    /// are `groups` groups.
+    /// Returns for how long the rate limit `bytes_per_second` applies to the computation of one
+    /// digest, if there are `groups` groups.
     ///
-    /// All digests together get a quarter of `interval_max`. That leaves three quarters for reading
-    /// the remaining rows at full speed.
+    /// The digests of all groups share a quarter of `interval_max`. That leaves three quarters for
+    /// reading the remaining rows at full speed.
     fn paced_duration(&self, groups: usize) -> Duration {
         self.interval_max / 4 / u32::try_from(groups.max(1)).unwrap_or(u32::MAX)
     }

@@ -70,10 +70,12 @@ pub trait AssetInventory: Send + Sync {
 
 /// Returns how `group` must be started on `node` if the node has no log for it yet.
 ///
-/// If the group is missing from the cluster config, it has just been split off from another shard.
-/// Bootstrapping a shard writes its first log entry, which must be identical on all nodes that do
-/// so. Therefore only the shard's original voters may bootstrap it, and only if the shard has never
-/// moved.
+/// A group that is missing from the cluster config has just been split off from another shard, so
+/// it starts in split mode.
+///
+/// Bootstrapping a shard writes its first log entry, which must be identical on all nodes that
+/// bootstrap it. Therefore only the shard's original voters may bootstrap it, and only if the shard
+/// has never moved to other nodes.
 pub fn start_mode(cluster: &ClusterConfig, group: GroupId, node: NodeId) -> StartMode {
     let Some(shard) = cluster.shards.get(&group) else { return StartMode::Split };
     if shard.parent.is_some() {
@@ -94,8 +96,8 @@ fn target_membership(config: &ClusterConfig, group: GroupId) -> TargetMembership
     TargetMembership { voters, learners }
 }
 
-/// Returns the addresses to redirect the clients of `node` to: those of the ready nodes, or of all
-/// other nodes if none is ready.
+/// Returns the addresses to which `node` redirects its clients. They are the addresses of the ready
+/// nodes, or of all other nodes if none is ready.
 pub fn redirect_addresses(config: &ClusterConfig, node: NodeId) -> Vec<String> {
     let others = || config.nodes.iter().filter(|(id, _)| **id != node);
     let ready: Vec<String> = others()

@@ -143,10 +143,11 @@ pub fn recover(config: Config, actor: &str) -> Result<SurvivorReport, RecoverErr
     })
 }
 
-/// Allows the stopped node of `config` to vote again after its journal truncated a batch that may
-/// have been acknowledged.
+/// Allows a stopped node to vote again. The node had stopped voting because its journal truncated a
+/// batch of writes that may have been acknowledged.
 ///
-/// Returns the groups in which the node was waiting to vote again. The change is durable on return.
+/// `config` is that node's config. Returns the groups in which the node was waiting to vote again.
+/// The change is durable on return.
 ///
 /// # Errors
 /// [`RecoverError::Refused`] if the node's cluster is not named `cluster`. Other errors if the data
@@ -273,7 +274,8 @@ impl SurvivorDir {
         for group in groups {
             let offline::StoredState { position, slots } = offline::stored_state(tables, group)?;
             let Some(slots) = slots.or_else(|| self.cluster.initial_slots(group)) else { continue };
-            // A group that was just split off has the voters of its parent.
+            // Choose the group whose voters to look up in the cluster config. A group that was just
+            // split off is not listed there yet, but it has the same voters as its parent.
             let listed = if self.cluster.shards.contains_key(&group) {
                 group
             } else {
@@ -324,8 +326,8 @@ impl SurvivorDir {
         let at_ms = SystemClock.now().0;
         let journal = &self.opened.journal;
         let unstarted = self.unstarted_groups(report)?;
-        // The log of a split-off group starts after the split, so it cannot recreate the rows that
-        // the split wrote. Make those rows durable before creating the log.
+        // Flush the tables before creating the logs of the split-off groups. Such a log starts
+        // after the split, so replaying it could not recreate the rows that the split wrote.
         self.opened.tables.flush()?;
         for (group, initial_state) in &unstarted {
             raft::bootstrap_log(journal, *group, initial_state)?;
@@ -337,9 +339,9 @@ impl SurvivorDir {
         let repairs = offline::list_repairs(&self.opened.tables, unapplied)?;
         for group in shards.filter(|group| *group != GroupId::META) {
             raft::force_single_voter(journal, group, survivor, at_ms, Vec::new())?;
-            // Append all commands that repair conversation lists to every shard's log, because a
-            // pending split may still change which slots the shard has. A shard ignores the
-            // commands for slots that it does not have.
+            // Append the commands that repair conversation lists. Every shard's log gets all of
+            // them, because a pending split may still change which slots the shard has. A shard
+            // ignores the commands for slots that it does not have.
             for commands in repairs.chunks(ENTRY_COMMANDS) {
                 raft::force_single_voter(journal, group, survivor, at_ms, commands.to_vec())?;
             }

@@ -1,8 +1,9 @@
 //! Measures the shards that this node leads, and reports their size and load to the metadata group.
 //!
-//! One task scans one shard at a time at a bounded rate, and proposes at most one report per
-//! interval for all of them. `tracker` decides when a shard is scanned and when it is reported,
-//! and `load` whether it is busy.
+//! A single task scans one shard at a time, at a bounded rate. It proposes at most one report per
+//! interval, which covers all shards. The `tracker` module decides when a shard is scanned and when
+//! it is reported. The `load` module decides whether a shard is busy.
+//!
 //! Nothing is stored here: a new leader starts from the size in the cluster config.
 //!
 //! See `docs/decisions/0072-shard-sizes.md`.
@@ -52,7 +53,7 @@ pub struct SizeReporter {
     pub raft_threads: usize,
 }
 
-/// A shard during one term in which this node leads it.
+/// The measurement state of a shard that this node leads. It is valid for one Raft term.
 struct LedShard {
     replica: LocalShard,
     term: u64,

@@ -146,7 +146,8 @@ impl ShardSupervisor {
         let config = self.membership.meta.config();
         let node = self.membership.node;
         // Read the pending repairs before the inventory, because a repair may finish between the
-        // two reads. The inventory must not then see only half of that repair's effects.
+        // two reads. In the opposite order, the inventory could be from before the repair finished,
+        // while the repair would no longer be listed as pending.
         let repairs = repair::pending_repairs(&config, node, &*self.tables)?;
         let mut inventory = Inventory::read(&config, &self.owners, &*self.tables, &self.raft)?;
         inventory.active.extend(repairs.into_iter().map(|(group, repair)| (group, repair.slots)));
@@ -279,9 +280,10 @@ fn preferred_leader(config: &ClusterConfig, id: GroupId) -> Option<NodeId> {
         return Some(*first);
     }
     // The group is being split off, so the cluster config does not list it yet. Choose the parent's
-    // second voter, as the config will once the split is finished. That voter learns of the split
-    // later than the parent's leader does. So by the time it campaigns, a majority of the nodes has
-    // started the new group.
+    // second voter, which the config will also prefer once the split is finished.
+    //
+    // The second voter learns of the split later than the parent's leader does. So by the time that
+    // this voter starts an election, a majority of the nodes has started the new group.
     let (group, _) = config.pending_split_into(id)?;
     let voters = config.target_voters(group);
     voters.get(1).or(voters.first()).copied()

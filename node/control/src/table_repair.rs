@@ -38,7 +38,8 @@ const STALLED_RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of slots that a damage report lists.
 const REPORTED_SLOTS_MAX: usize = 8;
 
-/// The name that a corruption report about lost rows gives as the location of the damage.
+/// The name under which lost rows are reported as corruption. The report shows it as the location
+/// of the damage.
 const REPORT: &str = "unreadable rows";
 
 /// The task that repairs this node's tables.
@@ -97,8 +98,8 @@ impl TableRepair {
         let tables = Arc::clone(&self.tables);
         let examine = move || {
             // The row that records the scrub's progress exists only on this node, so no other
-            // replica can repair it. If it is lost, discard it. The next time that the scrub
-            // starts, it then begins a new round.
+            // replica can repair it. If that row is lost, discard it. Without the row, the scrub
+            // begins a new round the next time that it starts.
             discard_lost_rows(&*tables, &KeyRange::with_prefix(&keys::scrub()))?;
             tables.lost_ranges()
         };

@@ -57,9 +57,9 @@ use state::{DirectoryState, Placement};
 const TICK: Duration = Duration::from_millis(100);
 /// A link is closed once its updates have failed for this long.
 ///
-/// Before this time starts, the failure detector needs 0.4 s to notice the failure. So the users of
-/// a failed node count as connected for 4 s in total. Clients take 5 s to notice that their node
-/// has failed, so a node that was silent for less than that may still have all its connections.
+/// The failure detector needs another 0.4 s to notice the failure in the first place. So the users
+/// of a failed node count as connected for 4 s in total. The wait is this long because a node that
+/// is silent may still have all its connections: its clients take 5 s to decide that it has failed.
 const SILENCE_MAX: Duration = Duration::from_millis(3_600);
 /// Timeout for one update, and the longest time that a new connection waits for its registration.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -139,10 +139,10 @@ impl Directory {
         join!(register_sessions, run_links);
     }
 
-    /// Starts (`true`) or stops (`false`) watching each user.
+    /// Starts or stops watching each of `users`. The flag is `true` to start and `false` to stop.
     ///
-    /// Every start causes `next_changes` to report the user's presence as soon as a home can be
-    /// reached, even if the user was already being watched.
+    /// Whenever a watch is started, `next_changes` reports the user's presence as soon as one of
+    /// their homes can be reached. It does so even if the user was already being watched.
     pub(crate) fn set_watched(&self, users: Vec<(UserId, bool)>) {
         let mut state = self.0.state.lock();
         users.into_iter().for_each(|(user, is_watched)| state.set_watched(user, is_watched));
@@ -187,8 +187,8 @@ impl Directory {
     /// Updates the directory's state from the cluster. Does nothing while a node of version 0.2 may
     /// be running.
     ///
-    /// If the cluster config has changed from `known`, this first sets the new shard placement. It
-    /// then tells the state the current time and which peers are alive.
+    /// If the cluster config differs from `known`, the function first sets the new shard placement.
+    /// It then passes the current time and the liveness of each peer to the state.
     fn follow_cluster(&self, known: &mut Option<Arc<ClusterConfig>>) {
         let config = self.0.cluster.config();
         if config.level() < FeatureLevel::THIRD {
@@ -235,7 +235,8 @@ impl Directory {
                 has_update.notified().await;
                 continue;
             };
-            // Ignore a failure from an earlier generation of the link: it does not show whether the
+            // A link starts a new generation when either node discards the state that it received.
+            // Ignore a failure from an earlier generation, because it does not show whether the
             // peer is reachable now.
             let failure = failure.filter(|(generation, _)| *generation == update.generation);
             let since = failure.map_or_else(Instant::now, |(_, since)| since);
@@ -282,9 +283,12 @@ impl Directory {
     /// Returns whether `user` has a session on another node.
     ///
     /// Asks the user's homes until one of them knows of such a session, or a majority of them know
-    /// of none. A new connection starts to catch up only after a majority of the homes have
-    /// registered it. Any two majorities overlap, so this lookup finds the connection, unless its
-    /// registration timed out or could reach only a minority of the homes.
+    /// of none.
+    ///
+    /// A majority is enough. A new connection starts to fetch its missed messages only after a
+    /// majority of the homes have registered it, and any two majorities overlap. So this lookup
+    /// finds the connection, unless the registration timed out or could reach only a minority of
+    /// the homes.
     async fn is_online_elsewhere(&self, user: &UserId, foreground_only: bool) -> bool {
         let counts = |(node, activity): &(NodeId, Activity)| {
             *node != self.0.cluster.node()
@@ -365,9 +369,10 @@ impl RemotePresence for Directory {
         let typing = typing.clone();
         let recipients = recipients.to_vec();
         Box::pin(async move {
-            // If a home is slow, the user's previous indicator still holds the lock while it waits
-            // for its lookup. Drop this indicator after a timeout instead of letting indicators
-            // queue up.
+            // Wait for the lock that keeps this user's typing indicators in order. If a home is
+            // slow, the user's previous indicator still holds the lock while it waits for its
+            // lookup. In that case, drop the new indicator after a timeout, so that indicators do
+            // not queue up.
             let turn = timeout(LOOKUP_TIMEOUT, this.0.typing_order.lock(&typing.user)).await;
             let Ok(turn) = turn else { return };
             let nodes = this.nodes_of(recipients).await;

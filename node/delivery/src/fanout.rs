@@ -1,12 +1,13 @@
-//! Fan-out: turns shard events into hints for the sessions connected to this node.
+//! Fan-out: turns shard events into *hints*, which are in-memory notifications for the sessions
+//! connected to this node.
 //!
-//! The events come from the replicas that this node serves, on their Raft threads, and from the
-//! [remote event stream](super::remote_events) for all other shards. This code never blocks. If a session's
-//! mailbox is full, the hint is dropped and its conversation is marked as lagging. The session then
-//! catches up from history, because the log is the source of truth.
+//! For the replicas that this node serves, the events arrive on their Raft threads. For all other
+//! shards, they come from the [remote event stream](super::remote_events). This code never blocks.
+//! If a session's mailbox is full, the hint is dropped and its conversation is marked as lagging.
+//! The session then catches up from history, because the log is the source of truth.
 //!
-//! The hints of a direct conversation or a group go to its members' sessions, and those of a
-//! channel to the sessions that have subscribed to it.
+//! The hints of a direct conversation or a group go to its members' sessions. The hints of a
+//! channel go to the sessions that have subscribed to it.
 
 mod channels;
 mod cursor_update;
@@ -37,7 +38,8 @@ pub use registry::{Mailbox, SessionRegistry};
 pub enum Hint {
     /// A message was stored in a conversation of the session's user.
     Message(Arc<SharedMessage>),
-    /// A change was applied to a conversation of the session's user.
+    /// A change, such as an edit, deletion or reaction, was applied to a conversation of the
+    /// session's user.
     Change(Arc<Change>),
     /// A user started or stopped typing.
     Typing(Arc<TypingEvent>),

@@ -38,8 +38,8 @@ impl PartialBroadcaster {
 
     /// Sends `partial` to the recipients, and returns once their nodes have received it.
     ///
-    /// So if a client waits for each response before it sends more text, its partial messages are
-    /// delivered in order.
+    /// Because this call waits, a client's partial messages are delivered in order, provided that
+    /// the client waits for each response before it sends more text.
     ///
     /// # Errors
     /// As [`FairPool::acquire`] if too many partial messages are in flight. Also fails if the

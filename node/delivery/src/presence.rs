@@ -99,7 +99,9 @@ pub struct Presence {
 struct UpdateState {
     /// The earliest time of the next update.
     next_allowed: Instant,
-    /// The time of a disconnect, in Unix milliseconds, whose update is waiting for `next_allowed`.
+    /// The time at which the device disconnected, in Unix milliseconds, if that time cannot be
+    /// written until `next_allowed`.
+    ///
     /// If the device disconnects again meanwhile, this time is raised instead of queuing a second
     /// update.
     pending_disconnect: Weak<AtomicU64>,
@@ -231,8 +233,9 @@ impl Presence {
         })
     }
 
-    /// Registers a pending disconnect update and returns it with its due time. If one is already
-    /// pending, raises its timestamp to `at` and returns `None`.
+    /// Registers a pending last-seen update for a disconnect at `at`, and returns the update with
+    /// its due time. If an update is already pending, raises its timestamp to `at` and returns
+    /// `None`.
     fn enqueue_disconnect(
         &self,
         identity: &Identity,

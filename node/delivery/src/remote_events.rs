@@ -113,10 +113,11 @@ impl RemoteEvents {
         }
     }
 
-    /// Immediately tells the sources of `slots` about newly connected users.
+    /// Immediately tells the sources of the shards that contain `slots` about newly connected
+    /// users.
     ///
-    /// The other sources learn of these users with their next poll, so their events for these users
-    /// may be up to a second late.
+    /// The sources of all other shards learn of these users with the next poll. Their events for
+    /// these users may therefore be up to a second late.
     pub fn expedite(&self, slots: impl IntoIterator<Item = u16>) {
         if self.0.has_sources.load(Ordering::SeqCst) {
             self.0.requests.lock().expedited.extend(slots);
@@ -163,13 +164,15 @@ impl ShardListener for ServedEvents {
         }
     }
 
-    /// Handles the start of a local replica. If a local shard starts again at a later index, it has
-    /// installed a snapshot and skipped events, so a gap is reported.
+    /// Handles the start of a local replica at the log index `index`.
+    ///
+    /// If a shard that was already local starts again at a later index, it has installed a snapshot
+    /// and skipped events. The function then reports a gap in the events to the sink.
     ///
     /// A shard that is split off a local shard is local from its first entry on, so no events are
-    /// missed. The exception is a parent that was still replaying entries that this node had
-    /// already received from another node. The new shard then gets no `Origin` here, and the
-    /// [`RemoteEventPoller`] reports a gap for it.
+    /// missed. There is one exception: the parent may still have been replaying entries that this
+    /// node had already received from another node. The new shard then gets no `Origin` here, and
+    /// the [`RemoteEventPoller`] reports a gap for it.
     fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
         let served = (self.served)();
         let parent = served.iter().find(|(id, range)| *id != group && range.contains(&slots.start));
@@ -179,10 +182,10 @@ impl ShardListener for ServedEvents {
             (Some(Origin::Local { after }), _) if after < index => {
                 self.sink.on_state_replaced(slots);
             }
-            // The shard was split off a local parent at `index`. From there on, the two logs are
-            // independent, so a parent's `after` that is beyond `index` means nothing in the new
-            // log. The new shard therefore inherits the local origin only if `after` is not beyond
-            // `index`.
+            // The shard was split off a local parent at `index`, so make it local too. That is
+            // possible only if the parent's `after` is not beyond `index`. The two logs are
+            // independent from `index` on, so a later index in the parent's log means nothing in
+            // the new log.
             (None, Some(Origin::Local { after })) if after <= index => {
                 origins.insert(group, Origin::Local { after: index });
             }

@@ -26,11 +26,11 @@ pub fn register_queries(server: &QueryServer) {
     server.register::<ReadRecipients>();
 }
 
-/// Reads the members who receive the indicators of `from`.
+/// A query for the members who receive the typing indicators of `from`.
 ///
-/// A blocked user is left out, and neither sends nor receives indicators. Receiving the blocker's
-/// indicators would reveal the blocker's presence. The result is empty if `from` is blocked or not
-/// a member, or if the conversation is a channel.
+/// A blocked user neither sends nor receives indicators. They must not receive any, because an
+/// indicator would reveal the presence of the user who blocked them. The result is empty if `from`
+/// is blocked or not a member, or if the conversation is a channel.
 #[derive(Serialize, Deserialize)]
 struct ReadRecipients {
     conversation: ConversationId,

@@ -181,8 +181,9 @@ impl FromRequestParts<Arc<AdminState>> for Operator {
     ) -> Result<Self, ApiError> {
         let name = match (request.extensions.get(), bearer_token(&request.headers)) {
             (Some(Payer::Operator(name)), _) => Some(name.clone()),
-            // The operator may have registered so recently that this node's copy of the cluster
-            // config does not list them yet.
+            // The request has a token, but was not recognized as an operator's. Look the token up
+            // again: the operator may have registered so recently that this node's copy of the
+            // cluster config does not list them yet.
             (Some(Payer::Address(_)), Some(token)) => admin.api.api_keys.operator(token).await?,
             _ => None,
         };

@@ -91,8 +91,8 @@ async fn log_quorum(monitor: &Monitor) {
         if monitor.node.serving_state() == ServingState::Stopping {
             return;
         }
-        // `has_caught_up` also records the fact once the node has caught up. Calling it here
-        // ensures that this is recorded even if nothing probes the node's readiness.
+        // `has_caught_up` has a side effect: it sets a flag once the node has caught up. Calling it
+        // here ensures that the flag is set even if nothing probes the node's readiness.
         let is_starting = !has_caught_up(&*monitor.node);
         let unreachable: BTreeSet<u64> =
             monitor.peer_ids().into_iter().filter(|peer| !monitor.peers.is_alive(*peer)).collect();

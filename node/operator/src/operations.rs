@@ -277,9 +277,9 @@ pub fn readiness(node: &dyn AdminBackend) -> NodeReadiness {
 
 /// Returns the reasons why the node is not ready, in one sentence each.
 ///
-/// Once a node has caught up, a shard without a leader does not make it unready, unless `required`
-/// says otherwise. The node still serves all other shards, and no other node could serve the
-/// leaderless shard either.
+/// Once a node has caught up, it stays ready even if a shard has no leader, unless `required`
+/// demands a leader for that shard. The node still serves all other shards, and no other node could
+/// serve the leaderless shard either.
 fn not_ready_reasons(node: &dyn AdminBackend, required: Option<RequiredShards>) -> Vec<String> {
     let mut reasons = Vec::new();
     match node.serving_state() {

@@ -31,8 +31,8 @@ const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 /// The spans of a message's trace. Each covers the time between two stages on this node.
 #[derive(Clone, Copy)]
 enum SpanKind {
-    /// From the arrival of the frame to its outcome, which is what the sender waits for. The parent
-    /// of all other spans.
+    /// From the arrival of the sender's frame until the outcome of the send is known. This is the
+    /// time that the sender waits. The parent of all other spans.
     Send,
     /// From the leader's timestamp until the message is applied on this node.
     Replicate,
@@ -87,7 +87,8 @@ pub async fn export(
     stop.run_until_cancelled(exporting).await;
 }
 
-/// Returns the range of apply times to export now, and advances `from` to its end.
+/// Returns the time window to export now: the messages that were applied within it are due.
+/// Advances `from` to the end of the window.
 fn next_export_window(from: &mut u64, now_us: u64) -> Range<u64> {
     let until = now_us.saturating_sub(EXPORT_DELAY_US);
     // If the clock was set back, part of the window is covered again. Exporting a message twice is

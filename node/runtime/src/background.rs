@@ -158,12 +158,13 @@ async fn run_on(runtime: &Handle, work: BoxFuture<'static, AnyOutput>) -> AnyOut
     join_or_unwind(AbortOnDropHandle::new(runtime.spawn(work))).await
 }
 
-/// Runs long CPU-bound `work` on half of the cores that this thread may use.
+/// Runs long CPU-bound `work` on half of the cores that this thread may use, so that the other
+/// cores stay free for messages.
 ///
 /// A low priority alone would not keep the work from delaying messages. If a core has just started
-/// running something, the kernel makes a newly woken thread wait for a scheduler tick, whatever its
-/// priority. Handling one message wakes about a dozen threads, so some cores must stay free to
-/// avoid these waits.
+/// running something, a thread that wakes up on that core must wait for the next scheduler tick,
+/// whatever its priority. Handling one message wakes about a dozen threads, and each of them could
+/// hit such a wait.
 pub fn run_on_half_of_cores<T>(work: impl FnOnce() -> T) -> T {
     let all = sched_getaffinity(None);
     // If setting the affinity is not permitted, the work runs on any core.

@@ -4,8 +4,8 @@
 use tokio::time::{Instant, sleep_until};
 use transport::TokenBucket;
 
-/// The largest burst is one second's worth of bytes divided by this number. Unused bandwidth
-/// accumulates up to that amount.
+/// Limits bursts. Unused bandwidth accumulates for a later burst, up to one second's worth of bytes
+/// divided by this number.
 const BURST_DIVISOR: u64 = 10;
 
 /// Limits throughput to a number of bytes per second.

@@ -24,8 +24,9 @@ pub trait Clock: Send + Sync + 'static {
 
     /// Returns the time to use when checking whether this node's certificates are valid.
     ///
-    /// It differs from [`Clock::now`] only while the node cannot reach any peer. Invalid
-    /// certificates may be the very reason why it cannot.
+    /// It differs from [`Clock::now`] only while the node cannot reach any peer. The node then goes
+    /// by its system clock, because its certificates may be invalid by that clock, and that may be
+    /// why it cannot reach its peers.
     fn certificate_time(&self) -> Timestamp {
         self.now()
     }

@@ -555,8 +555,8 @@ impl Config {
     }
 
     fn parse_with(text: &str, base: &Path, overrides: &Overrides) -> Result<Self, String> {
-        // Also parse the text without the overrides, because only an error from that parse has a
-        // line number.
+        // Also parse the file's text alone, without the overrides from environment variables. Only
+        // an error from this parse has a line number.
         let from_file = toml::from_str::<Self>(text).map_err(|error| suggest::format_error(&error));
         let mut config = match text.parse::<toml::Table>() {
             Ok(mut merged) if !overrides.is_empty() => {

@@ -165,8 +165,8 @@ pub async fn pace() {
 /// Like tokio's `timeout`, but waits for the payer's debt to be paid off before the timeout starts,
 /// and never during `work`.
 ///
-/// Otherwise that wait could trigger the timeout, which would look like a shard that does not
-/// answer.
+/// If the task waited for its debt during `work`, the timeout could expire. The caller would then
+/// conclude that a shard does not answer.
 pub async fn paced_timeout<F: Future>(limit: Duration, work: F) -> Result<F::Output, Elapsed> {
     let set_deadline = |has_deadline| {
         METER

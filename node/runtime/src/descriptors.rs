@@ -12,8 +12,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// The reserve covers the descriptors of the journal, tables, index, threads, peers, pushes, plain
 /// uploads and the operations port.
 const RESERVE_MAX: usize = 2048;
-/// Downloads may use the open file limit divided by this number. Resumable uploads may use the same
-/// number of descriptors in addition.
+/// Downloads may have as many files open as the open file limit divided by this number. Resumable
+/// uploads may have the same number open in addition.
 const FILES_FRACTION: usize = 16;
 /// The upper bound on open files for transfers, however high the open file limit is. More transfers
 /// would not fit into the memory that connections may hold.

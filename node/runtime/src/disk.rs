@@ -267,11 +267,11 @@ pub fn open_stopped_tables(
     open_tables(engine, tables, &tables_options(0, Arc::new(cipher)))
 }
 
-/// Opens the tables.
+/// Opens the tables, and verifies them if an earlier failure may have damaged them.
 ///
-/// The sled engine cannot repair a damaged range. If its tables are suspect and peers could replace
-/// them, every row is therefore read first. Without this check, damaged tables would open normally
-/// and then fail at the same row after every restart.
+/// Only the sled engine needs this check, because it cannot repair a damaged range. The check reads
+/// every row, and runs only if peers could replace the tables. Without it, damaged tables would
+/// open normally and then fail at the same row after every restart.
 fn open_verified_tables(
     data_dir: &DataDir<'_>,
     cipher: &Arc<DataCipher>,
@@ -452,7 +452,8 @@ fn journal_owner_id(data_dir: &DataDir<'_>) -> [u8; 16] {
     id
 }
 
-/// The subdirectory of the data directory that holds what a restore has not moved into place yet.
+/// The subdirectory of the data directory in which a restore prepares its data before it moves the
+/// data into place.
 pub const RESTORE_STAGING_DIR: &str = "restoring";
 
 /// Returns whether a restore into the data directory `data` was started and has not finished.

@@ -116,8 +116,8 @@ pub fn rotate(config: &Config, new_key: Option<&Path>) -> Result<KeyRotation, St
     })
 }
 
-/// Re-encrypts the key ring with the node key in the file `new`. Returns `false` if the ring was
-/// already encrypted with that key.
+/// Re-encrypts `ring`, the file with the data keys, with the node key in the file `new`. Returns
+/// `false` if `ring` was already encrypted with that key.
 fn reencrypt(ring: &Path, old: &Path, new: &Path) -> Result<bool, StoreError> {
     let open = |key: &Path| DataCipher::open(ring, NodeKey::load(key)?, Box::new(SystemEntropy));
     let existed = new.exists();
@@ -137,9 +137,9 @@ fn reencrypt(ring: &Path, old: &Path, new: &Path) -> Result<bool, StoreError> {
             _ => {}
         }
     }
-    // Add the new data key before changing the node key. If the rotation is interrupted and
-    // repeated, this function does nothing once the node key has changed. In the other order, an
-    // interruption between the two steps would mean that the data key is never added.
+    // Add the new data key before changing the node key. Once the node key has changed, a repeated
+    // call of this function does nothing. So in the opposite order, the data key would never be
+    // added if the rotation were interrupted between the two steps.
     sealer.rotate()?;
     sealer.change_node_key(key)?;
     Ok(true)

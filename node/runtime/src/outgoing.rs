@@ -21,7 +21,8 @@ pub trait OutgoingHttp: Send + Sync + 'static {
         self.send(request)
     }
 
-    /// Reads the start of a web page or an image. See [`Client::get`]. By default, no site is reachable.
+    /// Fetches the first part of a web page or an image. See [`Client::get`]. The default
+    /// implementation treats every site as unreachable.
     fn get(
         &self,
         _request: Request,

@@ -3,9 +3,9 @@
 //!
 //! A current-thread runtime is woken through a file descriptor, so each wake from another thread
 //! costs a system call, even while the runtime is busy. A log entry with fifty messages would cost
-//! about a hundred. Here such wakes are queued, and only the first in the queue signals the
-//! runtime. A dispatcher task on that runtime then wakes every queued task. This adds no delay: the
-//! dispatcher is scheduled when the task itself would have been.
+//! about a hundred system calls. This module queues such wakes instead, and only the first wake in
+//! the queue signals the runtime. A dispatcher task on that runtime then wakes every queued task.
+//! This adds no delay: the dispatcher is scheduled when the task itself would have been.
 //!
 //! If no dispatcher runs (on a multi-threaded runtime, or when everything shares one thread), a
 //! wake goes directly to its task.

@@ -25,8 +25,8 @@ use super::{Search, SearchHit, SearchMatch, SearchQuery};
 /// How long to wait for another node's answer. It covers the time for its replica to catch up and
 /// for its part of the search.
 const REMOTE_TIMEOUT: Duration = CATCH_UP_TIMEOUT.saturating_add(Duration::from_secs(3));
-/// Maximum number of search positions, one per conversation, that are sent to replicas in one
-/// round.
+/// Maximum number of conversations that the replicas are asked to search in one round. Each is
+/// given as a position, which names its newest message that has not been searched yet.
 const POSITIONS_PER_ROUND: usize = 256;
 /// A search stops indexing after this many bytes: about 45,000 messages of 300 bytes.
 const INDEX_BYTES_MAX: usize = 16 << 20;
@@ -110,8 +110,8 @@ impl SearchCoordinator {
         Ok(scope)
     }
 
-    /// Returns the newest matches in `scope`. The current task's payer is charged for the work of
-    /// all nodes.
+    /// Returns the newest matches in `scope`. The work of all nodes is charged to the current
+    /// task's payer, the party on whose behalf the task runs.
     ///
     /// # Errors
     /// On a storage error, or if the user has too many searches in progress on another node.
@@ -133,10 +133,13 @@ impl SearchCoordinator {
     ) -> Result<MatchPage, Problem> {
         let SearchScope { mut positions, encrypted, mut unavailable } = scope;
         let mut matches = NewestMatches::new(limit, None);
-        // After indexing `to_index` bytes, the search reads up to `to_read` more bytes without
-        // indexing them. It then reads only a few messages of a conversation at a time instead of a
-        // whole index segment, so it visits the messages of all conversations in nearly their time
-        // order. That way the page gets the newest matches even when there are many conversations.
+        // The search has two budgets for messages that are not indexed yet. First it indexes up to
+        // `to_index` bytes of them. Then it reads up to `to_read` more bytes without indexing them.
+        //
+        // In the second phase, it reads only a few messages of a conversation at a time instead of
+        // a whole index segment. So it visits the messages of all conversations almost in time
+        // order, newest first. That way the page gets the newest matches even when there are many
+        // conversations.
         let mut to_index = index_bytes_max;
         let mut to_read = index_bytes_max / 8;
         // Each entry is a node and a shard for which that node has failed to answer during this
@@ -209,8 +212,8 @@ impl SearchCoordinator {
         let response = response.inspect(|measured| cost::charge_cpu(measured.cpu_time));
         match response.map(|measured| measured.result) {
             Ok(Ok(answer)) => return Ok(Some(answer)),
-            // Return the error instead of asking the next replica, because that replica would build
-            // a second index of the same conversations.
+            // The node refused the request. Return its error instead of asking the next replica,
+            // because that replica would build a second index of the same conversations.
             Ok(Err(problem)) if problem.code != ProblemCode::Internal => return Err(problem),
             Ok(Err(_)) => tracing::debug!(%node, "a node could not read its tables for a search"),
             Err(error) => tracing::debug!(%node, %error, "a node did not answer a search"),

@@ -97,7 +97,8 @@ fn is_ignored(ch: char) -> bool {
 /// same letter, even though Unicode does not treat them as equivalent.
 fn push_letter(ch: char, folded: &mut String) {
     folded.push(match ch {
-        // Alef wasla, alef maksura, Farsi yeh, keheh and teh marbuta, which vary with the keyboard.
+        // Unify the Arabic letters that people type differently depending on their keyboard: alef
+        // wasla, alef maksura, Farsi yeh, keheh and teh marbuta.
         '\u{671}' => '\u{627}',
         '\u{649}' | '\u{6CC}' => '\u{64A}',
         '\u{6A9}' => '\u{643}',

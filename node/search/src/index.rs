@@ -1,9 +1,10 @@
-//! The search index: a catalog of which [segments](super::segment) exist, and whether they are
-//! still valid.
+//! The search index. It consists of [segments](super::segment), each of which indexes a range of
+//! one conversation's messages. A catalog records which segments exist and whether they are still
+//! valid.
 //!
 //! The catalog is only in memory, so the segment files need no fsync and a crash needs no recovery.
-//! The index is not notified of edits and deletions. Instead, it reads a conversation's changes
-//! before each use.
+//! The index is not notified of edits and deletions. Instead, it reads a conversation's log of such
+//! changes before each use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
@@ -27,7 +28,8 @@ use super::{SearchHit, SearchQuery, segment};
 const CONVERSATIONS_MAX: NonZeroUsize = NonZeroUsize::new(50_000).expect("not zero");
 /// A segment ends after this many messages.
 const SEGMENT_MESSAGES_MAX: u64 = 1024;
-/// A segment also ends once building it has taken this much work, as measured by [`work_bytes`].
+/// A segment takes no more messages once building it has cost this much work, as measured by
+/// [`work_bytes`].
 const SEGMENT_BYTES_MAX: usize = 1 << 20;
 /// A segment counts as small if it is below both segment limits divided by this number.
 ///
@@ -63,7 +65,8 @@ pub(crate) struct Index {
 
 /// The segments of one conversation.
 struct Catalog {
-    /// The conversation's changes up to this number are reflected in [`Segment::changed`].
+    /// The number of the last change (such as an edit or a deletion) that the catalog has read. The
+    /// changes up to this one are reflected in [`Segment::changed`].
     change: ChangeNumber,
     /// The segments, keyed by the seq of their last message. They do not overlap.
     segments: BTreeMap<Seq, Segment>,
@@ -84,8 +87,8 @@ struct Segment {
 impl Segment {
     /// Returns whether the segment's messages from `from` on are unchanged since they were indexed.
     ///
-    /// Earlier messages are ignored, so a change to a message that the caller may not read causes
-    /// no extra work for that caller.
+    /// The messages before `from` are ignored, because the caller may not be allowed to read them.
+    /// Editing or deleting such a message must not cause extra work for that caller.
     fn is_valid_from(&self, from: Seq) -> bool {
         self.changed.is_none_or(|changed| changed < from)
     }
@@ -185,7 +188,8 @@ impl Index {
         catalog
     }
 
-    /// Indexes as many of the newest messages in `from..=lookup.to` as fit one segment.
+    /// Builds a segment from the newest messages in `from..=lookup.to`. It takes as many messages
+    /// as fit.
     fn build_segment(
         &self,
         lookup: &Lookup<'_>,
@@ -217,7 +221,8 @@ impl Index {
             }
             stats::SEARCH_MESSAGES_INDEXED.increment(messages.len() as u64);
         }
-        // All of these messages have expired since the conversation's head was read.
+        // No message was found, because all messages in the range have expired since the
+        // conversation's head (its summary row) was read.
         let Some(first) = first else {
             return Ok(Found::NotIndexed { first: from, is_postponed: false });
         };
@@ -232,9 +237,10 @@ impl Index {
             Ok(()) => drop(catalog.segments.insert(to, segment)),
             Err(error) => {
                 tracing::debug!(%error, "cannot store a part of the search index");
-                // The segment could not be stored, so repeating the search would not get any
-                // further than this attempt. Therefore do not count this work as indexing: the
-                // search then continues, instead of stopping and reporting an incomplete page.
+                // Do not count this work as indexing. A search that has indexed too much stops and
+                // reports an incomplete page, so that the client repeats it. But this segment could
+                // not be stored, so a repeated search would not get any further. The search must
+                // continue instead.
                 work.unindexed_bytes = 0;
             }
         }
@@ -310,8 +316,8 @@ fn file_name(file: u64) -> String {
 }
 
 impl Catalog {
-    /// Reads the conversation's changes up to `head`, and marks the segments whose messages were
-    /// edited or deleted.
+    /// Reads the conversation's changes up to `head.last_change`, and marks the segments whose
+    /// messages were edited or deleted.
     fn read_changes(
         &mut self,
         replica: &ShardReader,

@@ -48,7 +48,7 @@ pub(crate) struct NewestMatches {
     /// The most matches on a page.
     limit: usize,
     matches: BTreeMap<SearchHit, SearchMatch>,
-    /// The newest match that did not fit. It proves that there is a next page.
+    /// The newest match that did not fit on the page. It proves that there is a next page.
     overflow: Option<SearchHit>,
 }
 

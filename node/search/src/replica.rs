@@ -151,8 +151,8 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Repeatedly advances the newest position by one step, until the page is complete or the work
-    /// limit is reached. Blocks.
+    /// Searches until the page is complete or the work limit is reached. Each step continues in the
+    /// conversation that has the newest unsearched message. Blocks.
     fn run(mut self, shards: &Shards) -> Result<FoundMatches, StoreError> {
         let mut pending = BinaryHeap::from(self.request.positions.clone());
         let mut positions = Vec::new();

@@ -16,15 +16,18 @@ pub fn register_queries(server: &QueryServer) {
     server.register::<Batch<ReadScope>>();
 }
 
-/// How far back a search has come in one conversation. Positions are ordered so that the one at the
-/// newer message is greater.
+/// How far back a search has come in one conversation. Of two positions, the one that points to the
+/// newer message compares as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Position {
     /// The newest message that has not been searched yet. The timestamp here is an upper bound: the
     /// message's real timestamp may be earlier.
     pub(crate) next: SearchHit,
-    /// The number of the conversation's last change when the search began. A replica that has not
-    /// applied this change, or does not have the message `next`, is too far behind to answer.
+    /// The number of the conversation's last change (such as an edit or a deletion) when the search
+    /// began.
+    ///
+    /// A replica that has not applied this change, or does not have the message `next`, is too far
+    /// behind to answer.
     pub(crate) change: ChangeNumber,
 }
 

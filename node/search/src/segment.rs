@@ -1,7 +1,9 @@
-//! A segment: the inverted index of consecutive messages of one conversation, in one immutable file.
+//! Encodes and queries segments. A segment is the inverted index of consecutive messages of one
+//! conversation, stored in one immutable file.
 //!
-//! The file is a postcard list of terms, each with its postings: the offsets of the messages that
-//! have it, as ascending little-endian `u16`s. A segment is small, so a query reads all its terms.
+//! The file is a list of terms in the `postcard` format. Each term comes with its postings: the
+//! offsets of the messages that contain the term, as ascending little-endian `u16`s. A segment is
+//! small, so a query reads all its terms.
 
 use std::collections::{BTreeSet, HashMap};
 

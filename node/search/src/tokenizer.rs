@@ -3,10 +3,11 @@
 //! Text is [folded](super::folding) and split into *words* at spaces and punctuation. Most words
 //! are one *token*. In scripts without spaces, a word may be a whole sentence, so each character
 //! with its marks is a token. A word of a query matches where its tokens occur consecutively. A
-//! quoted *phrase* matches where its words, punctuation and spaces do.
+//! quoted *phrase* matches where its words, punctuation and spaces occur consecutively.
 //!
-//! The index has no positions. Its *terms* are the tokens and the pairs of adjacent characters
-//! (bigrams), which select candidates. [`SearchQuery::matches`] then decides on the current text.
+//! The index does not record where in a message a token occurs. Its *terms* are the tokens and the
+//! pairs of adjacent characters (bigrams). The terms only select candidate messages.
+//! [`SearchQuery::matches`] then checks each candidate's current text.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -22,7 +23,8 @@ const QUOTES: [char; 7] = ['"', '“', '”', '„', '«', '»', '＂'];
 const TOKEN_BYTES_MAX: usize = 256;
 /// Minimum length of a prefix, in characters. A shorter one would match a large part of the index.
 const PREFIX_CHARS_MIN: usize = 2;
-/// The zero-width space and non-joiner, for which a reader may type either a space or nothing.
+/// The zero-width space and the zero-width non-joiner. Where a text has one of them, a person who
+/// searches for the text may type either a space or nothing.
 const OPTIONAL_SPACES: [char; 2] = ['\u{200B}', '\u{200C}'];
 
 /// A parsed query. A message matches if it contains every word and phrase.

@@ -24,9 +24,9 @@ use super::sends::SENDS_IN_FLIGHT_MAX;
 const RESEND_TIMEOUT: Duration = OVERLOAD_RETRY_AFTER.saturating_add(Duration::from_secs(1));
 /// Maximum number of conversations that wait for a resend.
 ///
-/// At the limit, new messages to all other conversations are refused too, without being tracked.
-/// The number can therefore exceed the limit only if messages that were already in flight are
-/// refused.
+/// At the limit, new messages to all other conversations are refused too, but those conversations
+/// are not added to the waiting ones. So the limit can be exceeded only if messages that were
+/// already in flight are refused.
 const CONVERSATIONS_MAX: usize = SENDS_IN_FLIGHT_MAX;
 
 /// The earliest refused message of a conversation, which the client must resend first.

@@ -1,12 +1,12 @@
-//! Per-conversation queues for the messages and changes that wait behind a proposal whose approval
-//! is pending.
+//! Holds back a conversation's messages and changes (such as edits) while an earlier proposal in
+//! that conversation waits for an approval.
 //!
 //! A proposal needs an approval if the before-send hook must be called for it, or if the
 //! conversation must be granted access to its attachments.
 //!
-//! The queues preserve the send order within a conversation without delaying other conversations.
-//! Queued proposals have not been answered yet, so the session's in-flight limits bound their
-//! number. The driver bounds their total size.
+//! There is one queue per conversation, which preserves the send order within a conversation
+//! without delaying other conversations. Queued proposals have not been answered yet, so the
+//! session's in-flight limits bound their number. The driver bounds their total size.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -33,8 +33,10 @@ use super::protocol::{ClientRequest, SessionOutput};
 /// At 64 kbit/s, a frame of this size takes two seconds.
 const BATCH_BYTES_MAX: usize = WRITE_BATCH_BYTES / 4;
 
-/// The number of bytes of messages at which a history page ends. It is far below the frame size
-/// limit, because the page's last message may exceed it by up to the maximum message size.
+/// A history page ends once its messages reach this many bytes.
+///
+/// The value is far below the frame size limit, because the page's last message may take the page
+/// over this value by up to the maximum message size.
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
 const _: () = assert!(PAGE_BYTES_MAX + chat::limits::MESSAGE_BYTES_MAX < FRAME_BYTES_MAX);
@@ -86,8 +88,8 @@ pub(crate) enum Codec {
 }
 
 impl Codec {
-    /// Creates the codec for `encoding`. `redirects` lists the other nodes for clients that
-    /// ask for them. A binary client is told `encryption_forbidden` in its welcome.
+    /// Creates the codec for `encoding`. `redirects` lists the other nodes for clients that ask for
+    /// them. `encryption_forbidden` is reported to a binary client in its welcome frame.
     pub(crate) fn new(
         encoding: Encoding,
         node: u64,

@@ -69,7 +69,8 @@ pub struct SessionContext {
 }
 
 impl SessionContext {
-    /// Returns, for each shard, an index up to which every hint has been posted to the sessions.
+    /// Returns, for each shard, a log index up to which the sessions have been notified of every
+    /// event.
     pub(crate) fn checkpoints(&self) -> AppliedIndexes {
         self.remote_events.checkpoints(&self.recent_activity.applied_indexes())
     }

@@ -80,19 +80,20 @@ pub(crate) struct Session {
     /// Message operations and change confirmations that await their outcome.
     pending_changes: BTreeMap<Ticket, PendingChange>,
     typing: TypingTracker,
-    /// Whether the connection starts without loading all of the user's conversations, and begins to
-    /// track the others only when they change.
+    /// Whether the connection starts without loading all of the user's conversations. It then
+    /// begins to track a conversation that it has not loaded only when that conversation changes.
     tracks_lazily: bool,
     /// Messages are sent together with their delivery status (JSON clients).
     with_status: bool,
     /// The user is away from the client, so the connection does not suppress push notifications.
     is_background: bool,
     next_ticket: Ticket,
-    /// For each conversation whose position is not loaded yet, the messages that other members have
-    /// received or read in the meantime.
+    /// For each conversation that this connection does not track yet, the messages that other
+    /// members have received or read. They are reported once the device's position in the
+    /// conversation is loaded.
     early_progress: BTreeMap<ConversationId, SeqRanges>,
-    /// Requests that arrived in the same frame as the token, deferred until it is verified. No
-    /// further frame is read meanwhile.
+    /// Requests that arrived in the same frame as the token. They are deferred until the token is
+    /// verified, and no further frame is read meanwhile.
     deferred_requests: Vec<(Instant, ClientRequest)>,
     actions: VecDeque<Action>,
 }

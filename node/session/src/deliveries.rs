@@ -1,18 +1,22 @@
 //! Tracks, per conversation, what a connection has been sent and what it must be sent next. Does no
 //! IO.
 //!
-//! Each conversation has one pointer, `next`. A hint with seq `next` is delivered, and one with a
-//! lower seq was delivered before. A higher seq reveals a gap, which is filled by reading the
-//! shard. During catch-up, hints only raise the known end, so older messages come first.
+//! The connection learns of new messages from *hints*. A hint is a best-effort notification of
+//! something that a shard has just applied.
 //!
-//! Messages sent on this connection are skipped, because the client has their acknowledgement. For
-//! JSON clients, so are messages that the device sent before the connection opened. A message that
-//! may not be sent yet pauses its conversation.
+//! Each conversation has one pointer, `next`, which is the seq to send next. If a hint's message
+//! has that seq, it is delivered. If it has a lower seq, it was delivered before. A higher seq
+//! reveals a gap, which is filled by reading the shard. While the connection catches up on the
+//! messages that the device missed, a hint only raises the highest seq that is known to exist. So
+//! the older messages are sent first.
 //!
-//! Changes work the same way, with the pointer `next_change`. A change is sent after all messages
-//! that preceded it, so a client never gets an edit of a message that it lacks.
+//! Messages that the client sent on this connection are skipped, because the client has their
+//! acknowledgement. For JSON clients, the messages that the device sent before the connection
+//! opened are skipped too. If a message must not be sent yet, delivery in its conversation pauses.
 //!
-//! A hint is a best-effort notification of something that a shard has just applied.
+//! *Changes*, such as edits and reactions, work the same way, with the pointer `next_change`. A
+//! change is sent after all messages that preceded it, so a client never gets an edit of a message
+//! that it lacks.
 
 mod changes;
 pub(crate) mod channels;
@@ -33,8 +37,9 @@ use super::protocol::Watermarks;
 
 /// A device's position in a conversation, as read from the shard.
 ///
-/// A channel has no cursors. There `next` is the first message since the user joined, `next_change`
-/// is the first change that they may see, and `cursor` is their read marker.
+/// A channel stores no cursors for devices. In a channel, `next` is the first message since the
+/// user joined, `next_change` is the first change that the user may see, and `cursor` is how far
+/// the user has read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DevicePosition {
     pub(crate) kind: Arc<ConversationKind>,
@@ -46,7 +51,8 @@ pub(crate) struct DevicePosition {
     pub(crate) next: Seq,
     /// The seq of the last message.
     pub(crate) last: Seq,
-    /// The device's own messages up to this seq are not sent to it. 0 skips none.
+    /// Messages that the device sent itself are not delivered to it if their seq is at most this
+    /// one. With 0, none are skipped.
     pub(crate) skip_own_until: Seq,
     /// The device's cursor.
     pub(crate) cursor: Watermarks,
@@ -75,8 +81,8 @@ struct ConversationState {
     last_seq: Seq,
     /// See [`DevicePosition::skip_own_until`].
     skip_own_until: Seq,
-    /// If a backlog was skipped and the client was sent a [head](heads) instead, the last seq that
-    /// was skipped. Otherwise 0.
+    /// The last seq that was skipped, if the client was sent only the conversation's [head](heads)
+    /// instead of a long backlog of messages. Otherwise 0.
     skipped_to: Seq,
     /// The conversation is in `read_queue`.
     queued: bool,
@@ -88,8 +94,8 @@ struct ConversationState {
     next_change: ChangeNumber,
     /// The highest change number known to exist.
     last_change: ChangeNumber,
-    /// The changes before this number were skipped, because they were taken to be older than the
-    /// connection. The first change hint resets this to 0.
+    /// The changes before this number were skipped, because they seemed to have been made before
+    /// the connection opened. The first hint about a change resets this to 0.
     skipped_before: ChangeNumber,
     /// The conversation is in `change_read_queue`.
     change_queued: bool,
@@ -99,10 +105,11 @@ struct ConversationState {
     cursor: Watermarks,
     /// The watermarks last sent on this connection: how far all other members have received and read.
     watermarks: Watermarks,
-    /// The exceptions to the read watermark in `watermarks`: messages that another member could not decrypt.
+    /// The messages that another member could not decrypt. They do not count as read, even though
+    /// the read watermark in `watermarks` covers them.
     unreadable_ranges: UnreadableRanges,
-    /// Whether the watermarks were read from the replica after its slot became fresh, rather than
-    /// only taken from hints.
+    /// Whether the watermarks were read from the replica after a read barrier on its shard, rather
+    /// than only taken from hints.
     watermarks_read: bool,
 }
 
@@ -174,8 +181,9 @@ pub(crate) struct DeliveryTracker {
     channels_to_check: BTreeSet<ConversationId>,
     /// The conversations that the user may have marked as unread.
     ///
-    /// An entry is removed only by a hint that the mark was cleared, not by loading a position,
-    /// because the position may be older than the mark.
+    /// A conversation is removed from this set only when a hint says that the mark was cleared.
+    /// Loading a position without the mark does not remove it, because that position may have been
+    /// read before the mark was set.
     pub(crate) marked_unread: BTreeSet<ConversationId>,
     /// For each channel, the seq after which its delivery starts; see
     /// [`Self::start_channel_after`]. An entry is removed when the conversation's position is next
@@ -197,8 +205,8 @@ pub(crate) struct DeliveryTracker {
     skips_old_changes: bool,
     /// For each conversation, the first change whose hint arrived before the positions were loaded.
     early_changes: BTreeMap<ConversationId, ChangeNumber>,
-    /// The value of `next` in conversations that the user has left. Delivery continues from there
-    /// if the user rejoins.
+    /// For each conversation that the user has left, the value that `next` had then. Delivery
+    /// continues from that seq if the user rejoins.
     left: BTreeMap<ConversationId, Seq>,
     /// The highest cursor reported to the client in each conversation that is not tracked. It keeps
     /// the cursor from going back if the conversation is later loaded from a lagging replica.
@@ -240,10 +248,10 @@ impl DeliveryTracker {
     ) -> Vec<ConversationId> {
         let is_reload = self.loaded;
         let listed: BTreeSet<ConversationId> = positions.iter().map(|(id, _)| *id).collect();
-        // Changes from before the connection are skipped only for a device that has never confirmed
-        // a change. Establishing that requires the positions of all its conversations. If a shard
-        // could not be read, the device might have confirmed a change in that shard, so nothing is
-        // skipped.
+        // Decide whether to skip the changes that were made before the connection opened. They are
+        // skipped only for a device that has never confirmed a change. To know that, the connection
+        // needs the device's positions in all its conversations. If a shard could not be read, the
+        // device might have confirmed a change in that shard, so nothing is skipped.
         let is_complete = !is_reload && self.unreadable.is_none();
         let skip_changes =
             is_complete && self.skips_old_changes && changes::never_confirmed_changes(&positions);
@@ -260,9 +268,9 @@ impl DeliveryTracker {
         }
         self.loaded = true;
         self.early_changes.clear();
-        // A tracked conversation that is missing from a reload is refreshed instead of being
-        // dropped. The user's conversation list is updated asynchronously, so absence from it does
-        // not prove that the user left.
+        // If a tracked conversation is missing from a reload, refresh its position instead of
+        // dropping it. `positions` comes from the user's conversation list, which is updated
+        // asynchronously. So a conversation's absence does not prove that the user has left it.
         let unlisted =
             self.conversations.keys().filter(|id| is_reload && !listed.contains(id)).copied();
         unlisted.chain(std::mem::take(&mut self.early_hints)).collect()
@@ -293,8 +301,9 @@ impl DeliveryTracker {
                 is_channel: position.is_channel,
                 trusts_hints: true,
                 next: position.next.max(left),
-                // This connection may have delivered messages before the user left the
-                // conversation. Those messages exist, even if this replica does not have them yet.
+                // If the user has rejoined, this connection may have delivered the messages before
+                // `left` during the earlier membership. Those messages exist, even if this replica
+                // does not have them yet.
                 last_seq: position.last.max(Seq(left.0.saturating_sub(1))),
                 skip_own_until: position.skip_own_until,
                 skipped_to: Seq(0),
@@ -339,8 +348,9 @@ impl DeliveryTracker {
         self.channel_starts.remove(&id);
     }
 
-    /// Ends the catch-up of a conversation that cannot be read now, so that it does not hold back
-    /// the others. Delivery continues when the conversation's position is next loaded.
+    /// Ends the catch-up of a conversation that cannot be read now, so that the catch-up of the
+    /// whole connection can finish. Delivery continues when the conversation's position is next
+    /// loaded.
     pub(crate) fn postpone(&mut self, id: ConversationId) {
         self.catch_up_targets.remove(&id);
     }
@@ -437,8 +447,9 @@ impl DeliveryTracker {
             return None;
         };
         let state = self.conversations.get_mut(&id)?;
-        // Some posts must be skipped, because the user has rejoined or the posts have expired. The
-        // client learns of such a skip only from a new head, so request a check of the channel.
+        // Some posts of the channel must be skipped, because the user has rejoined or the posts
+        // have expired. The client learns of such a skip only if it is sent the channel's head
+        // again. Request a check of the channel, which sends the head.
         if state.is_channel && visible_from.max(imported.next()) > state.next {
             self.request_channel_check(id);
             return None;
@@ -508,15 +519,15 @@ impl DeliveryTracker {
         self.advance(id);
     }
 
-    /// Whether delivery on this connection has reached exactly `seq`, without having skipped any
-    /// message that the device has not confirmed.
+    /// Whether `seq` is the last message that delivery on this connection has reached, and no
+    /// message that the device has not confirmed was skipped on the way.
     pub(crate) fn is_contiguous(&self, id: ConversationId, seq: Seq) -> bool {
         let state = self.conversations.get(&id);
         state.is_some_and(|it| it.next == seq.next() && it.skipped_to <= it.cursor.delivered)
     }
 
-    /// Returns whether the hint for `seq` has yet to arrive and would be redundant. If so, records
-    /// it as seen.
+    /// Returns whether the hint for `seq` has yet to arrive and would be redundant, because
+    /// delivery has already passed `seq`. If so, records the hint as seen.
     pub(crate) fn try_skip_hint(&mut self, id: ConversationId, seq: Seq) -> bool {
         let Some(state) = self.conversations.get_mut(&id) else { return false };
         let redundant = state.last_seq < seq && seq < state.next;
@@ -535,11 +546,11 @@ impl DeliveryTracker {
         just_caught_up
     }
 
-    /// Returns the device's known cursor. A confirmation up to this cursor is answered without a
-    /// write.
+    /// Returns the device's cursor as far as this connection knows it. A confirmation up to this
+    /// cursor is answered without a write.
     ///
-    /// In an untracked conversation the cursor is zero, because only the shard can say whether the
-    /// user is a member there.
+    /// For an untracked conversation, returns zero, so that confirmations go to the shard. Only the
+    /// shard can say whether the user is a member of that conversation.
     pub(crate) fn cursor(&self, id: ConversationId) -> Watermarks {
         self.conversations.get(&id).map(|state| state.cursor).unwrap_or_default()
     }
@@ -602,8 +613,8 @@ impl DeliveryTracker {
         self.conversations.get(&id).map(|state| state.watermarks).unwrap_or_default()
     }
 
-    /// Returns the messages up to the last sent read watermark that another member could not
-    /// decrypt, and that therefore do not count as read.
+    /// Returns the messages that another member could not decrypt, and that therefore do not count
+    /// as read. Only messages up to the read watermark that was last sent are included.
     pub(crate) fn unreadable_ranges(&self, id: ConversationId) -> UnreadableRanges {
         self.conversations.get(&id).map(|state| state.unreadable_ranges.clone()).unwrap_or_default()
     }
@@ -623,8 +634,8 @@ impl DeliveryTracker {
     /// Raises the watermarks. Returns their previous value if they changed.
     ///
     /// `unreadable` has the messages up to the new read watermark that another member could not
-    /// decrypt. It is stored only if the read watermark rises, because otherwise it may be out of
-    /// date.
+    /// decrypt. It is stored only if the read watermark rises. If the watermark does not rise,
+    /// `unreadable` may be older than the ranges that are already stored.
     pub(crate) fn raise_watermarks(
         &mut self,
         id: ConversationId,

@@ -1,12 +1,13 @@
 //! The IO task of a connection: reads frames, executes the session's actions and writes its output.
 //!
-//! Each loop iteration takes whatever is ready (frames, hints, outcomes), executes the resulting
-//! actions, and writes all output at once. No task is spawned per message. Proposals are submitted
-//! in frame order, because submitting fixes their position in the queue.
+//! Each loop iteration takes whatever is ready: frames from the client, hints, and the outcomes of
+//! proposals. A hint is a best-effort notification of something that a shard has just applied. The
+//! iteration then executes the resulting actions, and writes all output at once. No task is spawned
+//! per message. Proposals are submitted in frame order, because submitting fixes their position in
+//! the queue.
 //!
-//! The user pays for all of this task's work, and it is [paced](cost::pace) before each action.
-//!
-//! A hint is a best-effort notification of something that a shard has just applied.
+//! All of this task's work is charged to the user's budget, and the task is [paced](cost::pace)
+//! before each action.
 
 mod inbound;
 mod outbound;
@@ -75,8 +76,8 @@ pub(crate) struct NodeSignals {
     pub(crate) drain: DrainWindow,
     pub(crate) moves: Arc<MoveRequests>,
     pub(crate) stop: CancellationToken,
-    /// Cancelled together with `stop`. It is also cancelled when the connection's positions may
-    /// have become invalid.
+    /// Cancelled together with `stop`. It is also cancelled when the device's positions in its
+    /// conversations, as this connection knows them, may have become invalid.
     pub(crate) close: CancellationToken,
 }
 
@@ -85,8 +86,8 @@ enum Completion {
     Authenticated(Result<Box<SessionSetup>, Problem>),
     /// A token that was presented on the open connection has been verified.
     Reauthenticated(Result<TokenExpiry, Problem>),
-    /// A load of positions has finished. If it reloaded only some slots, the second field has those
-    /// slots.
+    /// A load of the device's positions in its conversations has finished. If it reloaded only some
+    /// slots, the second field has those slots.
     PositionsLoaded(Result<(LoadedPositions, NewestConfirmed), Problem>, Option<Vec<Range<u16>>>),
     /// A read barrier on this slot has succeeded.
     Fresh(u16),
@@ -149,12 +150,13 @@ struct Driver {
     /// Set when a read had to wait for another node. The driver then writes its output and handles
     /// input before it executes the next action.
     should_yield: bool,
-    /// The client's resume token, held until the first position load starts.
+    /// The client's resume token. It is held until the first load of the device's positions starts.
     resume_from: Option<Box<ResumeToken>>,
     /// The last seq of each conversation when the connection opened, held until the positions are
     /// loaded.
     initial_heads: Option<setup::InitialHeads>,
-    /// How recent the state for the first load of positions must be. Held until that load starts.
+    /// How up to date the shards' state must be for the first load of the device's positions. Held
+    /// until that load starts.
     first_load: Option<Recency>,
     /// When the client was welcomed.
     opened_at: Timestamp,
@@ -162,14 +164,14 @@ struct Driver {
     wants_resume_tokens: bool,
     /// When the next resume token is due.
     next_resume_token_at: Option<Instant>,
-    /// The newest messages of each conversation. Their current status is sent to the client once it
-    /// has caught up.
+    /// The messages whose current delivery status is sent to the client once it has caught up. They
+    /// are the newest messages of each conversation.
     status_to_resend: Vec<(ConversationId, SeqRanges)>,
     /// The applied indexes up to which a JSON client has been sent every status update, on this or
     /// an earlier connection.
     status_sent_through: AppliedIndexes,
     /// The applied indexes up to which all hints have been taken from the mailbox. Once the output
-    /// of those hints has been encoded, this value is moved to `status_sent_through`.
+    /// that those hints caused has been encoded, this value is moved to `status_sent_through`.
     hints_taken_through: Option<AppliedIndexes>,
     identity: Option<Identity>,
     /// The admission permit; held here until the client has authenticated.
@@ -186,11 +188,12 @@ struct Driver {
     memory: ClientMemory,
     /// Whether reading of frames is paused because the user has exceeded `limits.log_bytes`.
     waits_for_log: bool,
-    /// Whether the client's latest read receipt listed messages that it could not decrypt, and may
-    /// still be waiting for its outcome.
+    /// Whether a read receipt that lists undecryptable messages may still be waiting for its
+    /// outcome. It is set if the client's latest read receipt listed such messages.
     has_unreadable_in_flight: bool,
     mailbox: Option<Mailbox>,
-    /// The mailbox has reported a suspension, which must be checked before the next action.
+    /// Whether the mailbox has reported that the user is suspended. The report must be checked
+    /// before the next action.
     may_be_suspended: bool,
     /// Set once the client watches any user's presence.
     presence_watch: Option<WatchHandle>,
@@ -445,7 +448,7 @@ impl Driver {
         self.out.frames.shrink_to(IDLE_CAPACITY);
     }
 
-    /// Makes presence treat the client as disconnected for as long as it is silent.
+    /// Makes presence treat the client as disconnected for as long as the client does not respond.
     fn track_silence(&self, reader: &mut FrameReader, stop: CancellationToken) {
         let (Some(mailbox), Some(identity)) = (&self.mailbox, self.identity.clone()) else {
             return;
@@ -659,8 +662,8 @@ impl Driver {
                 Action::Authenticate(mut credentials) => {
                     credentials.device = credentials.device.or(self.device_in_header.take());
                     // Binary clients track messages by seq and expect no gaps, so they are also
-                    // sent the messages that the device itself sent earlier. Only JSON clients skip
-                    // those.
+                    // sent the messages that the device itself sent earlier. Only for JSON clients
+                    // are those messages skipped.
                     let skip_own = !self.binary;
                     let is_background = self.session.is_background();
                     let context = Arc::clone(&self.context);

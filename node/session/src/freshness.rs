@@ -22,7 +22,7 @@ use shard::read::history::SeqRanges;
 pub(crate) struct Freshness {
     fresh: BTreeSet<u16>,
     /// For each slot that is not fresh yet, the conversations that have something to send and are
-    /// waiting for it.
+    /// waiting for the slot to become fresh.
     waiting: BTreeMap<u16, BTreeSet<ConversationId>>,
     /// Conversations whose status is about to be read, with the messages whose status has changed
     /// in the meantime.

@@ -61,7 +61,8 @@ pub(crate) enum ClientRequest {
     },
     /// Edits, deletes or reacts to a message.
     Change(ChangeRequest),
-    /// Confirms that this device has received the changes up to `change`.
+    /// Confirms that this device has received the changes (such as edits and reactions) up to the
+    /// number `change`.
     ConfirmChanges { tag: u64, conversation: ConversationId, change: ChangeNumber },
     /// The user started or stopped typing.
     Typing { conversation: ConversationId, on: bool },
@@ -107,7 +108,8 @@ pub(crate) enum SessionOutput {
         statuses: Box<DeliveryStatuses>,
         catching_up: bool,
     },
-    /// The response to a message operation. There is exactly one for each.
+    /// The response to a message operation, such as an edit. There is exactly one for each
+    /// operation.
     ChangeResult {
         tag: u64,
         conversation: Option<ConversationId>,
@@ -134,10 +136,11 @@ pub(crate) enum SessionOutput {
     Left(ConversationId),
     /// The user is a member of this group, which has no message or change yet.
     NewGroup(ConversationId),
-    /// The heads of some channels. Each tells the client where delivery starts in that channel.
+    /// The heads of some channels. A head has a channel's latest seq, and tells the client where
+    /// delivery starts in that channel.
     ChannelHeads(Vec<ChannelStart>),
-    /// The heads that replace long backlogs. In each of these conversations, the messages up to the
-    /// given seq are not sent.
+    /// The conversations whose long backlog of messages is skipped, each with a seq (its head). The
+    /// messages up to that seq are not sent.
     Heads(Vec<(ConversationId, Seq)>),
     /// The user changed the flags of an entry in their conversation list, such as pinned or muted.
     /// `None` means that the connection may have missed such a change.
@@ -192,8 +195,8 @@ pub(crate) struct SendAck {
     /// Whether the connection already knows, or has told the client, that the message was
     /// delivered.
     ///
-    /// The acknowledgement reports at least this status, and likewise for `read`, so that the
-    /// status never moves backwards.
+    /// If this is set, the acknowledgement reports the message as delivered, so that its status
+    /// never moves backwards. The field `read` works in the same way.
     pub(crate) delivered: bool,
     pub(crate) read: bool,
 }
@@ -230,7 +233,8 @@ impl Watermarks {
     }
 }
 
-/// A change in the delivery status of a user's messages, caused by other members' progress.
+/// A change in the delivery status of a user's messages, because other members have received or
+/// read them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StatusUpdate {
     /// The sender of the messages.

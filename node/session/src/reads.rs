@@ -27,7 +27,8 @@ use super::status_resend::{ReadMissedStatus, ReadNewestConfirmed};
 /// Most messages or changes per read while filling a gap.
 const PAGE_SIZE: usize = 64;
 
-/// Answers the reads of other nodes' sessions. `recent` is this node's record of changes.
+/// Registers the queries with which the sessions of other nodes read this node's shards. `recent`
+/// is this node's record of recently changed conversations.
 pub fn register_queries(server: &QueryServer, recent: &RecentChanges) {
     server.register::<ReadMessages>();
     server.register::<ReadChanges>();
@@ -77,8 +78,8 @@ impl Query for ReadMessages {
             MessageScan::read_page(shard, self.id, range, head.has_patches(), PAGE_BYTES_MAX)?;
         let first = messages.first().map_or(head.last_seq.next(), |first| first.seq);
         if first.0 - 1 > after.0 {
-            // The page starts later than requested, because messages have expired since the head
-            // was read. Advance `visible_from` accordingly.
+            // The page starts later than requested, because messages have expired since `head` was
+            // read above. Advance `visible_from` past the expired messages.
             visible_from = visible_from.max(shard.expired_up_to(self.id)?.next().min(first));
         }
         let statuses = if self.with_status {
@@ -197,8 +198,9 @@ pub(crate) async fn read_sender_view(
     id: ConversationId,
     user: &UserId,
 ) -> Result<Option<ConversationView>, Problem> {
-    // Read the user's devices linearizably, because a stale list could lack the device that sent a
-    // message. If the list cannot be read, the query reads every device's row instead.
+    // The query below checks whether any of the user's devices has sent a message. Read the list of
+    // devices linearizably, because a stale list could lack the device that sent one. If the list
+    // cannot be read, the query reads the conversation's row of every device instead.
     let devices =
         shards.query_with(Recency::Linearizable, ReadDeviceIds { user: user.clone() }).await;
     let devices = devices.ok().flatten();

@@ -71,8 +71,11 @@ pub struct SendPipeline {
     pub hook: HookClient,
     /// Enforces the cluster's policies and the storage quota.
     pub policies: Policies,
-    /// Caches which conversations are not managed groups. Only messages to a managed group need an
-    /// extra read to check for a block, so most messages can skip it.
+    /// Caches which conversations are not managed groups (groups that the application's backend
+    /// runs).
+    ///
+    /// Only a message to a managed group needs an extra read to check whether its sender is
+    /// blocked, so most messages can skip that read.
     pub unmanaged: UnmanagedConversations,
     /// The source of randomness.
     pub entropy: Arc<dyn Entropy>,
@@ -95,9 +98,12 @@ impl SendPipeline {
     /// Runs the quick checks on a connection's proposal, and adds to the command the information
     /// that its shard cannot look up.
     ///
-    /// This waits for other nodes only in four cases: a refusal, the first message in a direct
-    /// conversation that is sent through this node, a reply in a thread, and a miss in the profile
-    /// cache.
+    /// This waits for other nodes only in four cases:
+    ///
+    /// * The proposal is about to be refused.
+    /// * It is the first message in a direct conversation that is sent through this node.
+    /// * It is a reply in a thread.
+    /// * The profile cache has a miss.
     ///
     /// # Errors
     /// The problem to answer with. Nothing was proposed.
@@ -185,8 +191,8 @@ impl SendPipeline {
         if let Some(root) = self.shards.query(query()).await? {
             return Ok(root);
         }
-        // Try again with a linearizable read. If the referenced message still does not exist, the
-        // shard refuses the send.
+        // The read above may have been stale, so try again with a linearizable read. If the message
+        // `thread` still does not exist, return it unchanged. The shard then refuses the send.
         Ok(self.shards.query_with(Recency::Linearizable, query()).await?.unwrap_or(thread))
     }
 
@@ -216,9 +222,9 @@ impl SendPipeline {
             let head = head.insert(self.authorize(id, user, required).await?);
             self.check_not_blocked_in_group(id, head, user).await?;
         }
-        // A block applies to a managed group only while the group has two members. A blocked user
-        // must not be able to escape the block by inviting a third member, so refuse an invitation
-        // if its inviter is blocked.
+        // Refuse an invitation if the inviter is blocked by the other member of a managed group. A
+        // block applies to such a group only while it has two members. So a blocked user could
+        // otherwise escape the block by inviting a third member.
         if let Command::AcceptInvitation { inviter, .. } = command
             && self.may_be_managed(id)
         {
@@ -269,8 +275,9 @@ impl SendPipeline {
         let problem = match self.authorize_and_ask_hook(proposal).await {
             Err(problem) => problem,
             Ok(()) => match self.grant_assets(proposal).await {
-                // This may be a retry of a stored message that has since been deleted, together
-                // with its assets. So check for a duplicate before refusing.
+                // Do not refuse the message yet. It may be a retry of a message that was stored and
+                // has since been deleted, together with its assets. The code below checks for such
+                // a duplicate first.
                 Err(problem) if problem.code == ProblemCode::AssetNotAccessible => problem,
                 granted => return granted,
             },
@@ -327,11 +334,11 @@ impl SendPipeline {
         Ok(())
     }
 
-    /// Fails with `problem`, unless the device has already used this message or change id.
+    /// Fails with `problem`, unless the device has already used the id of this message or change.
     ///
-    /// If it has, the proposal is a retry and is allowed to continue. The shard then stores nothing
-    /// new, and answers with a duplicate or a conflict. A refusal would wrongly tell the client
-    /// that its message was never stored.
+    /// If the id was used, the proposal is a retry and is allowed to continue. The shard then
+    /// stores nothing new, and answers with a duplicate or a conflict. Refusing the retry would
+    /// wrongly tell the client that its message was never stored.
     async fn refuse_unless_duplicate(
         &self,
         proposal: &Proposal,
@@ -469,10 +476,11 @@ fn required_assets(proposal: &Proposal) -> Option<BTreeSet<AssetId>> {
     }
 }
 
-/// Returns whether the first message of a direct conversation is unsolicited.
+/// Returns whether the first message of a direct conversation is unsolicited. It is, unless
+/// `receiver` or the application's backend sent it.
 ///
 /// Unsolicited messages count against the limit on how fast other users may add conversations to
-/// the list of `receiver`. Messages from the application's backend are exempt.
+/// the conversation list of `receiver`.
 fn is_unsolicited(message: &SendMessage, receiver: &UserId) -> bool {
     let sender = Identity { user: message.sender.clone(), device: message.device };
     sender.user != *receiver && !sender.is_backend()
@@ -499,10 +507,11 @@ async fn await_and_add_to_lists(
             return result;
         }
         lists.remember_direct(id);
-        // Count only a newly accepted message against the receiver's limit on new conversations, so
-        // that retries of one message cannot use up the limit. If there is an `adder`, retries need
-        // no special handling, because then only the command that creates the list entry is
-        // counted.
+        // Decide whether the message counts against the receiver's limit on new conversations.
+        // Retries of one message must not use up that limit. Without an `adder`, the message
+        // therefore counts only if it was newly accepted. With an `adder`, retries need no special
+        // handling here, because only the command that actually creates the entry in the receiver's
+        // list is counted.
         let counts = adder.is_some() || matches!(result, Ok(Outcome::Accepted(_)));
         lists.add_direct_to_lists(sender, receiver, is_unsolicited && counts, adder).await;
     }

@@ -1,6 +1,8 @@
-//! Session setup: authenticates the access token, and loads the device's position in the conversations
-//! that the user's [list](super::reads::list) names. The shards of those conversations are read
-//! concurrently.
+//! Sets up a session: authenticates the access token, and loads the device's position in each
+//! conversation on the user's [list](super::reads::list).
+//!
+//! A position says which of a conversation's messages the device still needs. The shards of the
+//! conversations are read concurrently.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,8 +36,8 @@ use crate::SessionContext;
 /// Random bytes in a connection id, matching the length of the example in
 /// `docs/design/specification.md`.
 const CONNECTION_ID_BYTES: usize = 20;
-/// Pause between attempts to reach a shard. Long enough to make their cost
-/// negligible.
+/// The pause between attempts to reach a shard. It is long enough that the attempts cost almost
+/// nothing.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a connection waits to learn whether a suspension has been lifted, before it closes.
 const SUSPENSION_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -80,11 +82,11 @@ pub(crate) async fn authenticate(
     // The mailbox may already hold a sign-out or a suspension that has since been undone. It is
     // safe to discard that notice, because `ensure_session` below reads the current state.
     mailbox.clear_session_end();
-    // The reads only need to include the writes that were acknowledged up to now. The mailbox is
-    // notified of any write that is acknowledged later.
+    // The following reads only need to see the writes that were acknowledged up to this moment, so
+    // pin their recency here. The mailbox is notified of any write that is acknowledged later.
     let recency = Recency::Linearizable.pinned();
-    // The next two reads may wait for other nodes. They run before the session check, because that
-    // check must be the last step before the connection opens.
+    // Read the initial heads and check the resume token. Both may wait for other nodes, so they run
+    // before `ensure_session`, which must be the last step before the connection opens.
     let heads =
         if skip_own { Some(read_initial_heads(&context, &identity, recency).await?) } else { None };
     let (initial_heads, unreadable_slots) = heads.unzip();
@@ -137,8 +139,8 @@ async fn usable_resume_token(
     Ok(is_tracked.await?.then_some(token))
 }
 
-/// Verifies a new access token from a token issuer, which the client has presented on an open
-/// connection of `identity`.
+/// Verifies a new access token that the client has presented on an open connection of `identity`.
+/// The token is from an external issuer, such as an OpenID provider.
 ///
 /// # Errors
 /// If the token is invalid, or names another user or device.
@@ -194,7 +196,8 @@ pub(crate) struct SessionSetup {
     pub(crate) recency: Recency,
     /// The client's resume token, if it is usable.
     pub(crate) resume_from: Option<ResumeToken>,
-    /// Set if the device's earlier messages are not sent back to it.
+    /// The last seq of each conversation when the connection opened. Only set if the messages that
+    /// the device itself sent earlier are not delivered back to it.
     pub(crate) initial_heads: Option<InitialHeads>,
     /// The slots whose initial heads could not be read.
     pub(crate) unreadable_slots: BTreeSet<u16>,
@@ -213,8 +216,8 @@ pub(crate) enum LoadMode {
     /// Only the conversations that the resume token lists as unconfirmed, or that have changed
     /// since it was issued.
     Resumed,
-    /// The same as `Resumed`, plus all conversations in those shards that no longer have a record
-    /// of what changed since the token was issued.
+    /// The same conversations as `Resumed`. In addition, all conversations of each shard that no
+    /// longer knows what has changed since the token was issued.
     PartlyResumed,
     /// All conversations, because the user's shard no longer knows what changed since the token.
     Reset,
@@ -241,12 +244,13 @@ pub(crate) struct LoadedPositions {
 
 /// Loads the device's positions in its conversations.
 ///
-/// If possible, loads only the conversations that changed since `resume_from` or that the token
-/// lists as unconfirmed. Otherwise loads all that the user's list names. The device's own messages
-/// up to `initial_heads` are skipped.
+/// If the resume token `resume_from` is usable, loads only the conversations that have changed
+/// since it was issued, or that it lists as unconfirmed. Otherwise loads all conversations on the
+/// user's list. The device's own messages up to the seqs in `initial_heads` are skipped.
 ///
-/// The reads are at `recency` where possible, so that everything acknowledged before the client
-/// connected is included. A conversation that joins the list later is announced by a hint.
+/// The reads are at `recency` where possible, so that they include everything that was acknowledged
+/// before the client connected. If a conversation is added to the list later, the session learns of
+/// it from a hint.
 ///
 /// # Errors
 /// On a storage error.
@@ -283,9 +287,11 @@ pub(crate) async fn load_positions(
 /// some slots.
 pub(crate) struct ReloadScope {
     pub(crate) slots: Vec<Range<u16>>,
-    /// The conversations that the connection has a position in. Only set if the user's own slot is
-    /// among the missed slots, because other conversations may then have joined the user's list
-    /// unnoticed.
+    /// The conversations that the connection already has a position in. If this is set, all other
+    /// conversations on the user's list are loaded too.
+    ///
+    /// It is set only if the user's own slot is among the missed slots, because conversations may
+    /// then have been added to the user's list unnoticed.
     pub(crate) tracked: Option<BTreeSet<ConversationId>>,
 }
 
@@ -406,15 +412,17 @@ pub(crate) async fn end_reason(
     }
 }
 
-/// Like [`end_reason`], for use after this node has learned that the user was suspended. The user
-/// is treated as suspended unless a linearizable read shows, before a timeout, that this was
-/// lifted.
+/// Like [`end_reason`], for use after this node has learned that the user was suspended.
+///
+/// The user is treated as suspended unless a linearizable read shows that the suspension was
+/// lifted. That read has a timeout.
 pub(crate) async fn end_reason_after_suspension(
     context: &Arc<SessionContext>,
     identity: &Identity,
 ) -> Option<ProblemCode> {
     let check = async {
-        // Without the barrier, a replica that has yet to apply the suspension could answer.
+        // Wait for a read barrier first. Otherwise a replica that has not applied the suspension
+        // yet could report that the user is not suspended.
         wait_until_fresh(Arc::clone(context), identity.user.slot()).await;
         end_reason(context, identity).await
     };

@@ -1,10 +1,11 @@
 //! Selects the messages whose delivery status the node sends again to a JSON client when it does
 //! not know which status updates the client has missed.
 //!
-//! The node selects the newest messages of the client's recent conversations. The other members may
-//! be so far behind that they have not received or read any of these messages. The node therefore
-//! adds the user's newest delivered message and newest read message. Status is cumulative, so these
-//! two also tell the client the status of all earlier messages.
+//! The node selects the newest messages of the client's recent conversations. But the other members
+//! may be so far behind that they have not received or read any of these messages. The node
+//! therefore adds two of the user's own messages: the newest one that was delivered, and the newest
+//! one that was read. If a message was delivered or read, so were all earlier ones. So these two
+//! also tell the client the status of all earlier messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,8 +28,8 @@ use super::setup::RECENT_CONVERSATIONS_MAX;
 /// Limits on the newest messages: per conversation, and in total.
 const NEWEST_PER_CONVERSATION_MAX: u64 = 64;
 const NEWEST_TOTAL_MAX: u64 = 256;
-/// How many messages to search for one that the user sent, going back from the seq that all other
-/// members have confirmed.
+/// How many messages `newest_own` searches for one that the user sent. The search goes backwards
+/// from the seq that all other members have confirmed.
 const LOOKBACK_MAX: u64 = 1024;
 
 /// The user's newest delivered and newest read message, by conversation.
@@ -74,8 +75,9 @@ impl ConversationRead for ReadMissedStatus {
 /// Finds the user's newest message that all other members have received, and the newest that they
 /// have all read.
 ///
-/// Finds nothing if the device has never sent a message in the conversation, or if the shard knows
-/// every status change after `since`.
+/// Finds nothing if the device has never sent a message in the conversation. It also finds nothing
+/// if the shard knows every status change after `since`, because those changes can then be reported
+/// exactly.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadNewestConfirmed {
     pub(crate) identity: Identity,
@@ -129,7 +131,8 @@ pub(crate) async fn find_newest_confirmed(
     Ok((found, result.unavailable))
 }
 
-/// Returns the seq of the newest message of `user` among the [`LOOKBACK_MAX`] that end at `up_to`.
+/// Returns the seq of the newest message that `user` sent. Only the last [`LOOKBACK_MAX`] messages
+/// up to `up_to` are searched.
 fn newest_own(
     replica: &ShardReader,
     user: &UserId,
@@ -143,8 +146,8 @@ fn newest_own(
     Ok(find_message(replica, id, range, |message| message.sender == *user)?.map(|own| own.seq))
 }
 
-/// Returns the messages to report, given the last seq of each conversation, most recent conversation
-/// first.
+/// Returns the messages whose status is to be sent again. `conversations` yields each conversation
+/// with its last seq, the most recently active conversation first.
 pub(crate) fn messages_to_report(
     conversations: impl Iterator<Item = (ConversationId, Seq)>,
     mut confirmed: NewestConfirmed,

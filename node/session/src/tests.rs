@@ -250,10 +250,11 @@ fn setup() -> (Arc<FakeCluster>, Arc<SessionContext>, Identity, Identity) {
     (fake, context, alice, bob)
 }
 
-/// The memory budget of an idle WebSocket is 20 KiB. It currently takes 18 KiB, which includes the
-/// connection's future.
+/// Guards the size of a connection's future, which is part of the memory of an idle WebSocket. The
+/// budget for that memory is 20 KiB, of which 18 KiB are currently used.
 ///
-/// Above 3 KiB, the allocator would round the future's size up to a multiple of 512 bytes.
+/// The limit is 3 KiB because the allocator would round a larger size up to a multiple of 512
+/// bytes.
 #[tokio::test]
 async fn idle_connection_future_is_at_most_3_kib() {
     let drain = watch::channel(None).1;
@@ -963,8 +964,8 @@ async fn user_stays_in_the_foreground_until_their_waiting_receipts_are_stored() 
         let (mut conn, _) = connect_caught_up(&context, &bob).await;
         ["one", "two", "three"].iter().for_each(|text| _ = fake.send_direct(&alice, "bob", text));
         conn.expect_texts(3).await;
-        // The node sends its first receipt at once. Having just sent one, it holds back the
-        // receipts that follow.
+        // The node submits the first receipt to the shard at once. It then holds back the receipts
+        // that follow shortly afterwards.
         conn.confirm(1, direct(), 1, false).await;
         for seq in [2, 3] {
             let conversation = Bytes::copy_from_slice(direct().as_bytes());

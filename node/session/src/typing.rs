@@ -1,5 +1,5 @@
-//! Typing indicators of one connection: rate limits the user's own, and times out those of other
-//! users. Nothing is persisted.
+//! Handles the typing indicators of one connection. It rate limits the indicators that the
+//! connection's user sends, and times out those received from other users. Nothing is persisted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,9 +40,9 @@ impl TypingTracker {
 
     /// Records another user's indicator. Returns `true` if the client must be notified.
     ///
-    /// The client is also notified of every repeat of "typing". It runs its own expiry timer,
-    /// because it would get no "stopped typing" after losing its connection, and only a repeat
-    /// restarts that timer.
+    /// The client is also notified of every repeat of "typing". It needs the repeats to restart its
+    /// own expiry timer. The client has such a timer because it would get no "stopped typing" if it
+    /// lost its connection.
     pub(crate) fn record(&mut self, now: Instant, typing: &TypingEvent) -> bool {
         let key = (typing.conversation, typing.user.clone());
         if !typing.is_typing {

@@ -1,8 +1,9 @@
 //! Claims a user or group id before it is created, so that no two ids differ only in letter case.
 //!
 //! The claim and the creation commit in different shards, so an id may be claimed but never
-//! created. Such an abandoned claim does not block the id with exactly the same letter case. An id
-//! that differs in case can be created after [`chat::NAME_CLAIM_LEASE_MS`].
+//! created. Suppose that the claim on `Ann` is abandoned in this way. `Ann` itself can still be
+//! created at once. An id that differs only in case, such as `ANN`, can be created after
+//! [`chat::NAME_CLAIM_LEASE_MS`].
 
 use chat::{Outcome, UserId};
 use proto::{Problem, ProblemCode};
@@ -29,12 +30,14 @@ impl NameRegistry {
             Problem::new(ProblemCode::NameTaken, detail)
         };
         let lowercase = name.to_lowercase();
-        // Generated group ids have no claim, so check directly whether the lowercase id exists.
+        // Check directly whether the lowercase spelling exists. It could be a group id that the
+        // server generated, and such ids are created without a claim.
         if lowercase != *name && self.exists(&lowercase).await? {
             return Err(taken());
         }
-        // This read may be stale. The shard checks who holds the claim again when it applies the
-        // command, so at worst this node fails to notice that a claim was abandoned.
+        // Read who holds the claim. This read may be stale, which is safe, because the shard checks
+        // the holder again when it applies the command. At worst, this node fails to notice that a
+        // claim was abandoned.
         let claim = self.shards.name_claim(&lowercase).await?;
         let other = claim.map(|claim| claim.name).filter(|holder| holder != name);
         if let Some(other) = &other
@@ -52,8 +55,8 @@ impl NameRegistry {
     /// Claims an id that the application is about to use, so that users cannot choose an id that
     /// differs from it only in letter case.
     ///
-    /// The application's own ids are case-sensitive, so it is not an error if such an id already
-    /// exists.
+    /// The application's own ids are case-sensitive. So unlike `claim`, this does not fail if an id
+    /// that differs only in case already exists.
     ///
     /// # Errors
     /// A routing or storage failure.

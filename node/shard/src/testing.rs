@@ -41,8 +41,8 @@ use crate::routing::router::{Router, SlotOwners};
 /// The group of a test's first shard.
 pub const GROUP: GroupId = GroupId(1);
 
-/// A fake cluster with one shard. It dereferences to a reader of that shard, whose reads do not
-/// show in the counters of `tables`.
+/// A fake cluster with one shard. It dereferences to a reader of that shard. Reads through that
+/// reader are not counted by `tables`.
 pub struct FakeCluster {
     machine: Mutex<ShardStateMachine>,
     outbox: Outbox,

@@ -25,11 +25,11 @@ const STRIPES: usize = 16;
 /// Capacity of one stripe. At 48 bytes per record a busy node uses 12 MiB in total, which covers
 /// more than five minutes at 100 messages per second.
 const STRIPE_RECORDS_MAX: usize = 16_384;
-/// When a delivery is recorded, this many of the newest records are searched for one to merge it
-/// into.
+/// When a delivery is recorded, it is merged into an earlier delivery record of the same message if
+/// possible. This is how many of the newest records are searched for that record.
 ///
-/// A group message is delivered to its members one after another, and these deliveries share one
-/// record.
+/// A group message is delivered to its members one after another, and these deliveries are merged
+/// into one record.
 const MERGE_WINDOW: usize = 32;
 const _: () = assert!((SLOTS as usize).is_multiple_of(STRIPES));
 
@@ -97,8 +97,8 @@ impl MessageTracer {
         push_record(&mut self.stripe(message.conversation).lock(), message, stage, now_us);
     }
 
-    /// Records that the outcome reached the sender's session at `now_us`, and that the message
-    /// arrived from the sender `latency` before that.
+    /// Records two stages of a message: its outcome reached the sender's session at `now_us`, and
+    /// the message had arrived from the sender `latency` earlier.
     pub fn record_response(&self, message: CanonicalId, latency: Duration, now_us: u64) {
         let arrived_us =
             now_us.saturating_sub(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
@@ -121,10 +121,13 @@ impl MessageTracer {
         stripe.iter().filter(|record| record.message == message).copied().collect()
     }
 
-    /// Returns the records of each message that reached this node within `window_us` and
-    /// satisfies `is_wanted`. A message reaches a replica when it is applied, and another node when
-    /// it is first acknowledged or delivered there. Scans all records, so it is meant to be called
-    /// about once a second.
+    /// Returns the records of each message that reached this node within `window_us` and satisfies
+    /// `is_wanted`.
+    ///
+    /// If this node has a replica of the message's shard, the message reached it when it was
+    /// applied. Otherwise the message reached it when it was first acknowledged or delivered here.
+    ///
+    /// This scans all records, so it is meant to be called about once a second.
     pub fn reached_between(
         &self,
         window_us: Range<u64>,
@@ -155,7 +158,7 @@ impl MessageTracer {
     }
 }
 
-/// Returns whether `record` is of a stage that can be a node's first record of a message.
+/// Returns whether the stage of `record` can mark the time at which a message reached this node.
 fn marks_arrival(record: &StageRecord) -> bool {
     matches!(record.stage, Stage::Applied | Stage::Acknowledged | Stage::Delivered)
 }

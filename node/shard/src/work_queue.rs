@@ -30,8 +30,8 @@ const DIRTY_KEYS_MAX: usize = 1 << 15;
 /// Maximum number of slots that a scan checks for rows without yielding.
 const SLOTS_PER_CHECK: usize = 128;
 
-/// The slots of the shards that this node led at some moment. If the value is stale, the only harm
-/// is that some work is delayed or repeated.
+/// The slots of the shards that this node leads, as observed at some moment. If the value is stale,
+/// the only harm is that some work is delayed or repeated.
 #[derive(Default)]
 pub struct LeaderSlots(pub Vec<Range<u16>>);
 
@@ -191,8 +191,10 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
         self.by_time.iter().take_while(|(at, _)| *at <= now).count()
     }
 
-    /// Removes and returns the first due key in `leader_slots`. Due keys of other slots are
-    /// replaced by scan requests, in case this node becomes their leader.
+    /// Removes and returns the first due key whose slot is in `leader_slots`.
+    ///
+    /// A due key whose slot this node does not lead is dropped, and a scan of that slot is
+    /// requested instead. The scan finds the key again if this node becomes the slot's leader.
     pub fn pop_due(&mut self, now: T, leader_slots: &LeaderSlots) -> Option<K> {
         while self.next_at()? <= now {
             let (at, key) = self.by_time.pop_first()?;

@@ -449,7 +449,8 @@ impl RunningNode {
         self.spawn_background("event feed", self.tasks.until_stopped(both));
     }
 
-    /// Starts this node's part of the directory of connections, and the watch lists that rely on it.
+    /// Starts this node's part of the directory that records on which nodes each user is connected.
+    /// Also starts the presence watch lists, which rely on the directory.
     fn start_directory(&mut self, access: &ShardAccess) -> Directory {
         let sessions = self.node.session_registry.clone();
         let directory = Directory::new(access.cluster.clone(), self.node.peers.clone(), sessions);
@@ -536,8 +537,8 @@ impl RunningNode {
         self.tasks.spawn_finite("redirect addresses", async move {
             while let Some(Ok(())) = stop.run_until_cancelled(config_rx.changed()).await {
                 let latest = redirect_addresses(node, &config_rx);
-                // Notify only on a real change: most config changes are unrelated, and this wakes
-                // every connection.
+                // Notify the watchers only if the addresses have changed. Most config changes do
+                // not affect them, and a notification wakes every connection.
                 sender.send_if_modified(|receiver| {
                     let has_changed = *receiver != latest;
                     *receiver = latest;
@@ -549,11 +550,11 @@ impl RunningNode {
     }
 }
 
-/// Closes all connections whenever a repair starts a new history epoch. Returns when the node
-/// stops.
+/// Closes all connections whenever a repair of the cluster starts a new history epoch. Returns when
+/// the node stops.
 ///
-/// A repair may lose messages, so a connection's position could then be beyond the end of a
-/// conversation.
+/// A repair may lose messages. A connection that stayed open could then be waiting at a seq beyond
+/// the end of its conversation.
 async fn close_on_new_history(sessions: Sessions, mut config_rx: ClusterConfigWatch) {
     let epoch = |rx: &ClusterConfigWatch| rx.borrow().as_ref().map(|config| config.history_epoch);
     let mut known = epoch(&config_rx);

@@ -25,8 +25,8 @@ pub async fn check_config(config: &Config) -> Result<(), Error> {
     load_issuers(&config.auth).await?;
     open_object_store(config).await?;
     runtime::node_key::check(config)?;
-    // Certificates that the cluster issues when the node joins do not exist yet, so check only
-    // those that the operator provides.
+    // If the node has not joined yet, the certificates that the cluster will issue to it do not
+    // exist. In that case, check only the certificates that the operator provides.
     let issued = IdentityPaths::in_data_dir(&config.data);
     let is_issued_later = !config.is_static_cluster() && !issued.node.exists();
     let is_provided = |files: &[&std::path::PathBuf]| {
@@ -48,7 +48,8 @@ pub(super) async fn load_client_identity(config: &Config) -> Result<ServerIdenti
     Ok(ServerIdentity::from_pem(&chain, &read_file(&config.tls.client_key).await?)?)
 }
 
-/// Loads the keys of those trusted token issuers whose keys are stored in files.
+/// Loads the trusted issuers of external tokens (`auth.issuers`). Keys are read now only for the
+/// issuers whose keys are stored in files.
 pub(super) async fn load_issuers(auth: &AuthConfig) -> Result<Issuers, Error> {
     let issuers = Issuers::load(&auth.issuers, &build_key_fetcher(auth).await?).await;
     issuers.map_err(|problem| Error::Config(format!("auth.issuers: {problem}")))

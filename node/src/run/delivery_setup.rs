@@ -24,8 +24,8 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const LEADERLESS_STATUS_INTERVAL: Duration = Duration::from_millis(250);
 
 impl RunningNode {
-    /// Starts the remote event stream, both to serve other nodes and to receive from them. Returns
-    /// the listener for this node's replicas.
+    /// Starts the exchange of shard events with other nodes, in both directions. Returns the
+    /// listener to which this node's replicas must publish their events.
     pub(super) fn start_delivery(
         &mut self,
         access: &ShardAccess,
@@ -35,8 +35,8 @@ impl RunningNode {
             self.node.clone();
         session::register_queries(&access.queries, &self.node.recent_changes);
         workers::push::register_queries(&access.queries, self.node.event_buffer.clone());
-        // The fan-out must be the last listener. When it wakes a session, the other listeners have
-        // then already processed the same events.
+        // The fan-out must be the last listener, so that the other listeners have already processed
+        // the events by the time it wakes a session.
         let listeners: Vec<Box<dyn ShardListener>> =
             vec![Box::new(self.node.watches.clone()), Box::new(Fanout::new(sessions.clone()))];
         let sink: Arc<dyn ShardListener> = Arc::new(listeners);

@@ -90,9 +90,10 @@ impl RunningNode {
         let mut peers: BTreeMap<u64, Vec<String>> = from_config.collect();
         for known in &self.known_peers {
             let addresses = peers.entry(known.node).or_default();
-            // In a static cluster, the known address comes from the config file. It may be newer
-            // than the one in the cluster config, so try it too. Otherwise it was learned when the
-            // node joined, and is older, so use it only if there is no other.
+            // Decide whether to also try the address from `known_peers`. In a static cluster, that
+            // address comes from the config file and may be newer than the one in the cluster
+            // config, so always try it. In any other cluster, it was learned when this node joined
+            // and is older, so use it only if there is no other address.
             if addresses.is_empty() || self.config.is_static_cluster() {
                 addresses.push(known.address.clone());
             }
@@ -122,8 +123,8 @@ impl RunningNode {
 /// Keeps this node's addresses, and its `zone` if one is configured, up to date in the cluster
 /// config.
 ///
-/// It runs for the node's whole lifetime, because a proposal from before the last restart may still
-/// commit late and overwrite them with old values.
+/// Writing them once would not be enough: a proposal from before the last restart may still commit
+/// late, and overwrite them with old values. So this task runs for the node's whole lifetime.
 pub(super) async fn announce(
     meta: MetaClient,
     node: NodeId,

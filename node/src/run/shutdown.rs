@@ -55,8 +55,9 @@ impl RunningNode {
     }
 }
 
-/// Waits until the node is drained through the operations port, then transfers its leaderships. It
-/// does not move the connections, which move in the same way as for any other drain.
+/// Waits until the node is drained through the operations port, then transfers its leaderships.
+/// This function does not move the client connections: they move in the same way as in any other
+/// drain.
 pub(super) async fn step_down_when_drained(node: NodeHandle, stop: CancellationToken) {
     let drained = async {
         let mut state = node.serving_state.subscribe();

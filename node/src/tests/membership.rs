@@ -432,7 +432,8 @@ async fn halves_of_a_split_shard_move_away_and_return_separately() {
     let if_epoch = nodes.config().epoch;
     nodes.propose(Command::SplitShard { group: parent, slots: 2048..4096, if_epoch }).await;
     nodes.eventually("the shard is split", |nodes| nodes.config().shards.len() == 5).await;
-    // Node 4 gets the child and then the parent. Node 3 loses both and gets them back.
+    // Move the two halves of the split (`child` and `parent`) from node 3 to node 4, and then back
+    // to node 3.
     let moves = [(child, [1, 2, 4]), (parent, [1, 2, 4]), (parent, [1, 2, 3]), (child, [1, 2, 3])];
     for (group, to) in moves {
         nodes.move_shard(group, to).await;

@@ -1,9 +1,9 @@
-//! Cleans up after deleted users and ended devices, in shards other than the user's own (decision
-//! 0064). Also purges the entries of key backups that were replaced or deleted.
+//! Cleans up after deleted users and ended (signed-out) devices, in shards other than the user's
+//! own (decision 0064). Also purges the entries of key backups that were replaced or deleted.
 //!
-//! The user's shard records that work is pending ([`chat::Cleanup`]) and indexes such users. The
-//! shard's leader finds them from events and from a scan of the index, and runs a cleanup *pass*
-//! for each.
+//! The user's shard records that work is pending ([`chat::Cleanup`]), and keeps an index of the
+//! users with such work. The shard's leader learns of these users from shard events and from a scan
+//! of that index. It runs a cleanup *pass* for each of them.
 //!
 //! A pass derives its steps from stored state, and is recorded as done only when it is complete. So
 //! after a crash or a leader change, the next pass finds the remaining work.
@@ -37,8 +37,10 @@ pub use shared::{erase_reactions, hand_over, register_queries};
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before a user is checked again: after a pass, and while their cleanup is not due.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Most concurrent passes of each kind: for ended devices, and for deleted users. Separate limits
-/// keep long erasures from delaying the removal of devices.
+/// The most passes of each kind that run at once.
+///
+/// One kind is for ended devices, and the other for deleted users. Separate limits keep the long
+/// erasure of a deleted user's data from delaying the removal of devices.
 const PASSES_MAX: usize = 16;
 /// The most passes that are running or waiting to run. Further users stay in the queue.
 const STARTED_MAX: usize = 1024;
@@ -95,8 +97,8 @@ impl CleanupWorker {
             let can_start = started.len() < STARTED_MAX;
             if can_start && let Some(user) = queue.pop_due(now, &leader_slots) {
                 match self.pending_account(&user) {
-                    // This node cannot read the user's shard now. Check the user again later. If
-                    // the shard has moved away, its next leader does that.
+                    // This node cannot read the user's shard now, so check the user again later. If
+                    // the shard has moved away, the node that leads it next will check the user.
                     Err(StoreError::NotLocal { .. }) => queue.insert(user, now + RECHECK_INTERVAL),
                     // It is enough to log the storage error. The shard's state machine uses the
                     // same tables, and will stop the process.

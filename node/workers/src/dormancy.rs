@@ -1,9 +1,12 @@
-//! Makes the idle entries of crowded conversation lists dormant, so that requests stop looking them
-//! up (`docs/design/inbox.md`).
+//! Makes the idle entries of crowded conversation lists dormant (`docs/design/inbox.md`).
 //!
-//! Each replica collects the lists that are due (`shard::read::conversation_lists::CrowdedLists`),
-//! and this worker processes them. It keeps no state, and need not run on a leader: if it stops,
-//! some entries just stay live.
+//! A request must look up the conversation of every *live* entry in a list. A list is *crowded* if
+//! it has so many live entries that this is expensive. A *dormant* entry stores a summary of its
+//! conversation, and needs no lookup.
+//!
+//! Each replica collects the crowded lists that are due for processing
+//! (`shard::read::conversation_lists::CrowdedLists`), and this worker processes them. It keeps no
+//! state, and need not run on a leader: if it stops, some entries just stay live.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,7 +59,7 @@ impl DormancyWorker {
         join(lists, upgrade).await;
     }
 
-    /// Returns the lists that are due, and adds their users to those `in_progress`.
+    /// Takes the lists that are due for processing, and adds their users to the set `in_progress`.
     fn take_due_lists(&self, in_progress: &mut BTreeSet<UserId>) -> Vec<(LocalShard, UserId)> {
         let mut due = Vec::new();
         if self.cluster.level() >= FeatureLevel::THIRD {

@@ -58,7 +58,8 @@ pub struct PageQuery<'a> {
     pub after: &'a FeedCursor,
     /// If set, the page does not go beyond this position.
     pub until: Option<&'a FeedCursor>,
-    /// The types to serve; empty for all. The cursor also moves over the other events.
+    /// The event types to serve; empty for all. The cursor also advances past the events of other
+    /// types.
     pub types: &'a BTreeSet<EventType>,
     /// The most events that the cursor advances over, including those that `types` filters out.
     pub limit: usize,
@@ -172,10 +173,11 @@ impl EventFeed {
         if covers_all_slots(&feeds) { Ok(feeds) } else { Err(unavailable()) }
     }
 
-    /// Returns the feeds of the shards that confirmed a linearizable read, ordered by group.
+    /// Runs a linearizable read on the shards, and returns the feeds of those that confirmed it,
+    /// ordered by group.
     ///
-    /// Once `enough` returns `true` for the feeds that have arrived, it waits only briefly for the
-    /// remaining shards.
+    /// Once `enough` returns `true` for the feeds that have arrived, this function waits only
+    /// briefly for the remaining shards.
     async fn catch_up(
         &self,
         config: &ClusterConfig,
@@ -200,8 +202,8 @@ impl EventFeed {
         Ok(feeds)
     }
 
-    /// Reads the feeds of the shards that hold `slots`. There are several if the shard was split and
-    /// this node's cluster config does not say so yet.
+    /// Reads the feeds of the shards that hold `slots`. There are several such shards if the
+    /// original shard was split and this node's cluster config does not show the split yet.
     async fn catch_up_slots(&self, mut slots: Range<u16>) -> Result<Vec<ShardFeed>, Problem> {
         let mut feeds = Vec::new();
         while !slots.is_empty() {

@@ -1,32 +1,35 @@
 //! Push notifications for offline users: Web Push, APNs, FCM and webhooks.
 //!
 //! The leader of a user's shard sends that user's notifications. It works from replicated state
-//! alone: each conversation's last seq, the user's furthest cursor, and how far each registration
-//! has been notified. If a message from another user stays undelivered for the grace period and the
-//! user is offline, the leader commits a numbered notification (`Notify`), sends it, and records
-//! that it was accepted (`MarkPushed`). After a crash or leader change between these steps, the
-//! notification is sent again under the same number. So delivery is at least once, and a number
-//! always refers to the same notification. There is no write per message.
+//! alone: each conversation's last seq, the user's furthest cursor, and how far each push
+//! registration has been notified. If a message from another user stays undelivered for the grace
+//! period and the user is offline, the leader commits a numbered notification (`Notify`), sends it,
+//! and records that it was accepted (`MarkPushed`). After a crash or leader change between these
+//! steps, the notification is sent again under the same number. So delivery is at least once, and a
+//! number always refers to the same notification. There is no write per message.
 //!
-//! A background connection does not make its user count as online, and its confirmations do not
-//! count as deliveries. Only a cursor's foreground position is read here.
+//! A background connection, such as that of a hidden tab, does not make its user count as online.
+//! Its confirmations do not count as deliveries either: this module reads only a cursor's
+//! foreground position, which they do not advance.
 //!
 //! The leader reads conversations with queries. It learns of new messages from the events of its
 //! own replicas (`hints`) and by polling the other shards (`remote_messages`).
 //!
 //! A channel has no cursors, so a member's read marker is used instead. If a member is online when
-//! the leader checks them for a post, it does not check them again later. Notifications of channel
-//! posts are sent only by the jobs that `channels` schedules. Those jobs have their own limit, so a
-//! large channel does not delay other notifications.
+//! the leader checks whether to notify them of a post, the leader does not check again later.
+//! Notifications of channel posts are sent only by the jobs that `channels` schedules. Those jobs
+//! have their own limit, so a large channel does not delay other notifications.
 //!
 //! `MarkPushed` also records which notification a phone now shows. The `watches` module notices
 //! when that notification becomes out of date. The user's next job then withdraws or replaces it
 //! with a silent push (`job::corrections`).
 //!
-//! A user is checked when an event concerns them or a timer of theirs is due, and never
+//! The leader checks a user when an event concerns them or a timer of theirs is due, and never
 //! periodically. See [`work_queue`](shard::work_queue) for restarts, leader changes and the bound
-//! on memory. Notifications carry message content only with the setting `push_content`, and pushing
-//! never delays a message. A device's push address has only one registration among all users
+//! on memory.
+//!
+//! Notifications carry message content only with the setting `push_content`, and pushing never
+//! delays a message. A device's push address has only one registration among all users
 //! (`addresses`).
 
 use delivery::remote_events::EventBuffer;

@@ -1,13 +1,15 @@
 //! Message retention: the leader of a shard erases expired messages through the Raft log.
 //!
-//! State machines do not read the clock. The leader checks the time and proposes an `Expire`
-//! command, which is validated when it is applied. A conversation is checked when its oldest
-//! message is due, or when an event says that this time may have changed, and never periodically.
-//! The cluster-wide retention period works the same way for all conversations. See
-//! [`work_queue`](shard::work_queue) for restarts, leader changes and the bound on memory.
+//! State machines do not read the clock. So the leader checks the time and proposes an `Expire`
+//! command, which is validated when it is applied.
 //!
-//! Reads are not filtered by this module, so an expired message may still be served for a few
-//! seconds until it is erased.
+//! The leader checks a conversation when its oldest message is due to expire, or when an event says
+//! that this due time may have changed. It never checks periodically. The cluster-wide retention
+//! period works the same way for all conversations. See [`work_queue`](shard::work_queue) for
+//! restarts, leader changes and the bound on memory.
+//!
+//! This module does not filter reads, so an expired message may still be served for a few seconds
+//! until it is erased.
 
 mod check;
 mod hints;

@@ -236,7 +236,8 @@ impl Export {
     }
 }
 
-/// Reads the changes that `user` made in one page of a conversation's change log.
+/// A query for the changes (edits, deletions and reactions) that `user` made, within one page of a
+/// conversation's log of changes.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadOwnChanges {
     id: ConversationId,
@@ -269,7 +270,8 @@ impl Query for ReadOwnChanges {
     }
 }
 
-/// Reads the number, message, reason and time of each open report of a user.
+/// A query for the open reports of `user`. For each, it returns the report's number, the reported
+/// message, the reason and the time.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadOwnReports {
     user: UserId,

@@ -194,8 +194,7 @@ pub(crate) async fn add_members(
         return Err(invalid_field("members", "must not be empty").into());
     }
     // Check the number of members against the limit for ordinary groups. A request to a channel has
-    // a lower limit, which the shard enforces, because the shard knows whether this group is a
-    // channel.
+    // a lower limit. The shard enforces that one, because it knows whether this group is a channel.
     let members = state.parse_members(&request.members, false).await?;
     let users = Vec::from_iter(members.clone());
     let names: Vec<&str> = users.iter().map(UserId::as_str).collect();
@@ -286,8 +285,10 @@ impl ApiState {
     /// Records `act` in the audit log, and applies `command`.
     ///
     /// If the command removes the group's last owner, an active member is made an owner first.
-    /// `users` and `is_applied` have the same meaning as in [`Self::check_applied`]. These two
-    /// arguments are not needed for a command that also succeeds when it is repeated.
+    ///
+    /// `users` and `is_applied` are passed to [`Self::check_applied`], which uses them to decide
+    /// whether the command took effect. They are not needed for a command that also succeeds when
+    /// it is repeated.
     pub(crate) async fn manage_group(
         &self,
         backend: &Backend,

@@ -46,8 +46,8 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of proposals in flight.
 ///
 /// Each proposal covers one conversation. If the messages of different conversations are
-/// interleaved, almost every line needs its own proposal. Many proposals must then be in flight at
-/// once to fill the Raft log entries.
+/// interleaved, almost every line needs its own proposal. Raft batches concurrent proposals into
+/// one log entry, so many must then be in flight to fill an entry.
 const CONCURRENCY: usize = 512;
 /// The reason reported for the field `groupId` when history cannot be imported into a group because
 /// a user created it.
@@ -106,8 +106,8 @@ pub(crate) async fn import(
     Ok(Json(import.finish().await?))
 }
 
-/// Turns the problem for which line `number` was refused into an `invalid_line` problem. Retryable
-/// and internal errors are returned unchanged.
+/// Wraps `problem`, the reason why line `number` was refused, in an `invalid_line` problem.
+/// Retryable and internal errors are returned unchanged.
 fn bad_line(number: u64, problem: Problem) -> Problem {
     if problem.code.retryable() || problem.code == ProblemCode::Internal {
         return problem;
@@ -157,11 +157,11 @@ struct Import<'a> {
     /// The number of the last line that was read.
     number: u64,
     batch: LineBatch,
-    /// For each group whose `group` line lists other members than the stored group has, the number
-    /// of that line.
+    /// The `group` lines that list different members than the stored group has. Maps each group to
+    /// its line's number.
     ///
     /// Such a line is counted as `changed`, unless a `members` line for the same group follows. A
-    /// `members` line shows that the `group` line listed only some of the members.
+    /// `members` line explains the difference: the `group` line listed only some of the members.
     other_members: BTreeMap<GroupId, u64>,
 }
 
@@ -237,8 +237,8 @@ impl<'a> Import<'a> {
     }
 }
 
-/// Tells for each id in a set whether a user, a group or nobody has that id, as of a linearizable
-/// read.
+/// The result of looking up a set of ids with a linearizable read: whether each id belongs to a
+/// user, to a group or to nobody.
 struct Names<'a> {
     owners: BTreeMap<UserId, NameOwner>,
     /// Used to determine which accounts belong to the application.

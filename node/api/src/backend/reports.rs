@@ -159,10 +159,13 @@ pub(crate) async fn delete(
     let number = parse_number(&id)?;
     state.audit(&backend, format!("delete report {number}")).await?;
     let files = state.read_report(number).await?.map(|it| it.context.files).unwrap_or_default();
-    // A report has a hold on each of its files, which keeps the file from being erased. Release the
-    // holds twice. The first time is before deleting the report, because a retry could no longer
-    // look up the files afterwards. The second time is after deleting it, because the request that
-    // created the report may still be running and may have placed the holds in between.
+    // A report has a hold on each of its files, which keeps the file from being erased. The holds
+    // are released twice:
+    //
+    // 1. Before the report is deleted, because afterwards a retry of this request could no longer
+    //    look up the files.
+    // 2. After it is deleted, because the request that created the report may still be running, and
+    //    may have placed the holds in between.
     state.set_holds(&files, number, false).await?;
     commit_info(&state.propose_to_reports(ReportCommand::Delete(number)).await?.outcome)?;
     state
@@ -257,7 +260,8 @@ impl ApiState {
         let unverified = body.encrypted.is_some();
         let attachments = attachment_names(&body);
         if unverified {
-            // The files' names, types and sizes are only in the ciphertext, so use placeholders.
+            // The message is encrypted, so the names, types and sizes of its files are only in the
+            // ciphertext. Use placeholders.
             let name = String::new();
             let media_type = "application/octet-stream".to_owned();
             let unknown = |asset| Attachment {

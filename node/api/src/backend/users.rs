@@ -175,8 +175,8 @@ pub(super) enum IdKind {
 
 /// A search for the lowest ids that match a list request.
 ///
-/// Ids are sorted only within a slot, so the search must visit every slot. When this struct is run
-/// as a shard query, it performs one step of the search.
+/// Ids are sorted only within a slot, so the search must visit every slot. It does so in steps,
+/// each of which covers a range of slots. Running this struct as a shard query performs one step.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct IdSearch {
     kind: IdKind,
@@ -247,10 +247,10 @@ impl IdSearch {
         Ok((ids, next))
     }
 
-    /// Visits the shards one after another, each after a read barrier.
+    /// Searches the shards one after another, each after a read barrier.
     ///
-    /// The ids found in earlier shards limit the search in later ones. Once enough ids have been
-    /// found to fill the page, ids that sort after them can be skipped, which is most of them.
+    /// The ids found in earlier shards shorten the search in later ones. Once there are enough ids
+    /// to fill the page, any id that sorts after all of them can be skipped, and most ids do.
     async fn visit_all_shards(&mut self, shards: &Shards) -> Result<(), Problem> {
         let mut start = 0;
         while start < SLOTS {

@@ -16,8 +16,8 @@ use crate::ROUTES;
 use crate::caller::{DEVICE_HEADER, USER_HEADER};
 use crate::route::Route;
 
-/// The OpenAPI extension in which a handler lists its own problem codes. In the generated document,
-/// the list also includes the codes that are common to all operations.
+/// The OpenAPI extension in which a handler lists its own problem codes (the error codes of its
+/// responses). The generated document adds the codes that are common to all operations.
 pub(super) const PROBLEM_CODES: &str = "x-problem-codes";
 
 /// Response headers that are documented but not always sent.

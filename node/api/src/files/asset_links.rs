@@ -1,7 +1,8 @@
 //! Asset links: expiring URLs for `<video>` and other elements that cannot send a header.
 //!
-//! For downloads of one asset, a link replaces the access token of the session that created the
-//! link. The link's own token is the third segment of its path. That segment is never logged.
+//! A link lets its holder download one asset without the access token of the session that created
+//! the link. The link has a token of its own, which is the third segment of its path. That segment
+//! is never logged.
 
 use std::sync::Arc;
 
@@ -83,9 +84,9 @@ pub(crate) async fn download(
     let claims = state.tokens.verify_asset_link(state.clock.now(), &token).map_err(link_problem)?;
     let LinkClaims { asset, identity, issued_at } = claims;
     state.authenticator.check_request_session(&identity).await?;
-    // A device that signs in with an issuer's token keeps its id when it signs in again, so its
-    // session can exist again after a sign-out. Links that were created before the sign-out must
-    // stay invalid, so also check when this link was issued.
+    // Also refuse the link if it was created before its device was signed out. Checking that the
+    // session exists is not enough. A device that signs in with a token from an issuer (an OpenID
+    // provider) keeps its id, so signing in again brings the same session back.
     let device = state.shards.device(&identity.user, identity.device).await?;
     if device.is_some_and(|device| device.is_revoked(issued_at)) {
         return Err(Problem::from_code(ProblemCode::SessionEnded).into());

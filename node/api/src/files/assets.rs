@@ -33,7 +33,8 @@ use crate::extract::{ApiQuery, BodyChunks, PathParam, body_chunks};
 use crate::problems::ApiError;
 use crate::user::messages::parse_consistency;
 
-/// Retry delay suggested when no holder of an asset is reachable.
+/// The retry delay that the response suggests when none of the nodes that store an asset is
+/// reachable.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 const _: () = assert!(

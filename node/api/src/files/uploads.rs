@@ -348,8 +348,9 @@ async fn append_body(
     offset: u64,
     body: AppendBody,
 ) -> Result<UploadProgress, Problem> {
-    // Chunks that are forwarded to another node share a stream (lane) with Raft proposals, so they
-    // are kept small. Local chunks are large to save fsyncs.
+    // Keep the chunks small if they are forwarded to another node, because they share a stream
+    // (lane) with forwarded Raft proposals. Chunks that this node stores itself are large, to save
+    // fsyncs.
     let chunk_bytes_max = if node == state.node { CHUNK_BYTES_MAX } else { CHUNK_BYTES };
     let mut offset = offset;
     let mut buffer = BytesMut::new();
@@ -368,8 +369,8 @@ async fn append_body(
             None => (Some(Ok(())), Bytes::new()),
         };
         buffer.extend_from_slice(&chunk);
-        // Store what arrived even if the body was interrupted. Append at least once, so that the
-        // offset is always validated.
+        // Store what arrived, even if the body was interrupted. Append at least once, even for an
+        // empty body, so that the request's offset is always validated.
         while buffer.len() >= chunk_bytes_max
             || ended.is_some() && (!buffer.is_empty() || progress.is_none())
         {
@@ -401,8 +402,8 @@ fn integer_header(headers: &HeaderMap, name: &'static str) -> Result<Option<u64>
     number.map(Some).ok_or_else(|| invalid_field(name, "must be a non-negative integer"))
 }
 
-/// Returns whether the body is declared as upload data. Some generated clients cannot send the media
-/// type of tus, so plain bytes count too.
+/// Returns whether `Content-Type` declares the body as upload data. The media type for plain bytes
+/// counts too, because some generated clients cannot send the one that tus prescribes.
 fn is_chunk(headers: &HeaderMap) -> bool {
     let media_type = headers.get(header::CONTENT_TYPE);
     media_type.is_some_and(|it| it == CHUNK_MEDIA_TYPE || it == DEFAULT_MEDIA_TYPE)

@@ -47,8 +47,9 @@ async fn strangers_are_limited_by_rate_and_the_backend_is_not() {
     assert_eq!(check(true).await.map_err(|it| it.expected), Err(Some(DIRECT_PER_DAY as u64)));
     check(false).await.expect("the backend is not limited");
 
-    // The limit applies only to new conversations. Without a quorum, the node cannot rule out that
-    // another node has already created this one, so it answers `unavailable`.
+    // The limit applies only to new conversations. Without a quorum, the node cannot tell whether
+    // this conversation is new, because another node may already have created it. So it answers
+    // `unavailable`.
     fake.partitioned.store(true, Ordering::Relaxed);
     assert_eq!(check(true).await.map_err(|it| it.code), Err(ProblemCode::Unavailable));
     fake.partitioned.store(false, Ordering::Relaxed);
@@ -75,8 +76,9 @@ async fn one_stranger_has_a_share_of_the_groups_and_a_block_returns_it() {
             is_unsolicited: true,
             adder,
         };
-        // The command arrives twice, from the proposing node and from the shard's outbox, but
-        // counts only once.
+        // The command that adds the group to Bob's list arrives twice: from the node that created
+        // the group, and from the outbox of the group's shard. It must count only once towards the
+        // limit.
         fake.apply_user(&user("bob"), &add);
         fake.apply_user(&user("bob"), &add);
     }

@@ -58,10 +58,12 @@ impl RequestBody {
     /// If the wait is too long, or the credential is revoked meanwhile.
     pub(super) async fn admit(mut self) -> Result<Body, Problem> {
         let throttle = Arc::clone(&self.throttle);
-        // While a request waits for its payer's budget, its connection buffers the body, and that
-        // memory is not counted in the memory budget. For a client with an account, the cap on the
-        // account's connections limits this memory. A client without an account has no such cap, so
-        // read its body before waiting, which counts the memory.
+        // If a client without an account has to wait for its budget, read its body first, so that
+        // the body counts against the memory budget.
+        //
+        // Otherwise the connection would buffer the body during the wait, and that memory is not
+        // counted. That is acceptable for a client with an account, because the cap on the
+        // account's connections limits such memory. A client without an account has no such cap.
         let is_in_debt = cost::current_budget().is_some_and(|budget| budget.is_in_debt());
         if self.credential.is_none() && is_in_debt {
             let body = self.buffer().await;
@@ -100,8 +102,9 @@ impl RequestBody {
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, Problem> {
         let chunk = match self.receive().await {
             Ok(chunk) => chunk,
-            // Check the credential even if the body breaks off. A resumable upload stores the bytes
-            // that it has received in that case, which must not happen after a revocation.
+            // Check the credential even if the body breaks off. When that happens, a resumable
+            // upload stores the bytes that it has received, and it must not do so after a
+            // revocation.
             Err(problem) => return self.check_credential().await.and(Err(problem)),
         };
         match chunk {

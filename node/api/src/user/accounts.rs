@@ -55,13 +55,14 @@ pub(crate) async fn register(
         return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
     }
     if state.meta.config().is_repairing() {
-        // The requested id may belong to an account in a lost shard, which the repair is about to
-        // restore.
+        // Refuse registrations during a repair. The requested id may belong to an account in a lost
+        // shard, which the repair is about to restore.
         let detail = "registration is paused while lost shards are repaired";
         return Err(Problem::new(ProblemCode::Unavailable, detail).into());
     }
-    // A local read is enough here. Names are never released, so a name that is taken on any replica
-    // is taken permanently. Reject the name now, before the expensive password hash is computed.
+    // Reject a taken name now, before the expensive password hash is computed. A possibly stale
+    // local read is enough: names are never released, so a name that is taken on any replica is
+    // taken permanently.
     if state.shards.user(&user).await?.is_some() {
         return Err(Problem::from_code(ProblemCode::NameTaken).into());
     }
@@ -144,7 +145,8 @@ pub(crate) async fn login(
         list_start: starts.list_start,
     };
     match state.propose_to_user(&identity.user, &command).await?.outcome {
-        // The password was changed, or the account deleted, after this sign-in verified it.
+        // The password was changed, or the account was deleted, after this request had verified the
+        // password.
         Outcome::Refused(Refusal::NotAllowed | Refusal::UserDeleted) => {
             return Err(wrong_credentials().into());
         }
@@ -242,10 +244,11 @@ pub(crate) async fn logout(
 
 /// Returns the access token lifetime for `device`: `ttl` reduced by up to a quarter.
 ///
-/// The jitter keeps devices that got their tokens at the same moment from refreshing in lockstep.
-/// It is fixed per device, because programs that share a session must refresh at the same time.
-/// Otherwise one of them could present a refresh token after another had already used that token's
-/// successor, which would end the session.
+/// This jitter keeps devices that got their tokens at the same moment from refreshing in lockstep.
+///
+/// Each device always gets the same jitter, because programs that share a session must refresh at
+/// the same time. Otherwise one program could present a refresh token after another had already
+/// used that token's successor, which would end the session.
 fn jittered_ttl(ttl: Duration, device: DeviceId) -> Duration {
     let [lowest, ..] = device.0.to_le_bytes();
     ttl - ttl * u32::from(lowest) / 1024
@@ -284,8 +287,8 @@ impl ApiState {
         DeviceId(self.entropy.next_u64().max(1))
     }
 
-    /// Returns whether the account's password hash is `hash`. The hash has a random salt, so a
-    /// match proves that the request that computed it created the account.
+    /// Returns whether the account's password hash is `hash`. Each hash has a random salt, so a
+    /// match proves that the account was created by the request that computed `hash`.
     async fn has_password_hash(&self, user: &UserId, hash: &str) -> Result<bool, Problem> {
         let account = self.current_account(user).await?;
         Ok(account.is_some_and(|account| account.password_hash == hash))

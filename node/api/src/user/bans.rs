@@ -26,7 +26,7 @@ use crate::proposals::require_applied;
 /// Ban a user from a group.
 ///
 /// Removes the user if they are a member. Only owners and admins can ban users, and only an owner
-/// can ban an owner or admin.
+/// can ban an owner or admin. In a managed group, the group's permissions decide instead.
 #[utoipa::path(
     put,
     path = "/v1/groups/{group}/bans/{user}",

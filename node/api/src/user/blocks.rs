@@ -113,10 +113,12 @@ impl ApiState {
         let command = Command::SetBlock { by: by.clone(), user: user.clone(), blocked };
         let changed_at =
             commit_info(&self.propose_to_conversation(id, &command).await?.outcome)?.at;
-        // The block is now stored in the direct conversation. That shard's outbox also adds it to
-        // the caller's block list, but update the list here too, so that the caller sees the change
-        // immediately. If this fails, report an unknown outcome: the block is already in force, so
-        // the error must not suggest that the request had no effect.
+        // The block is now stored in the direct conversation. The outbox of that conversation's
+        // shard will add it to the caller's block list eventually. Update the list here too, so
+        // that the caller sees the change immediately.
+        //
+        // If this fails, report an unknown outcome. The block is already in force, so the error
+        // must not suggest that the request had no effect.
         let entry = BlockListEntry { blocked, changed_at };
         let listed =
             self.propose_to_user(&by, &UserCommand::ListBlock { other: user.clone(), entry }).await;
@@ -127,12 +129,13 @@ impl ApiState {
         Ok(StatusCode::NO_CONTENT)
     }
 
-    /// Removes `user` from the channels that `adder` added them to and that `user` has never used.
+    /// After `user` has blocked `adder`, removes `user` from the channels that `adder` added them
+    /// to and that they have never used.
     ///
     /// If `adder` has also added `user` to more than 64 ordinary groups that `user` has never used,
     /// `user` is removed from those too.
     ///
-    /// If a group's shard is unavailable, the user stays in that group until they block `adder`
+    /// If a group's shard is unavailable, `user` stays in that group until they block `adder`
     /// again.
     async fn leave_unused_groups(&self, user: &UserId, adder: &UserId) {
         const CONCURRENT_GROUPS: usize = 64;

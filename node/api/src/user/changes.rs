@@ -1,4 +1,5 @@
-//! Endpoints that edit, delete and react to messages, and that list the changes of a conversation.
+//! Endpoints that edit, delete and react to messages, and that list these changes for a
+//! conversation.
 
 use std::sync::Arc;
 
@@ -245,8 +246,8 @@ pub(crate) async fn list(
 }
 
 impl ApiState {
-    /// Proposes an edit, deletion or reaction. Without a `change_id` from the client a random one
-    /// is used, so repeated requests are not deduplicated.
+    /// Proposes an edit, deletion or reaction. If the client gave no `change_id`, a random one is
+    /// used, so a repeated request is not recognised as a duplicate.
     pub(super) async fn change_message(
         &self,
         caller: &Identity,

@@ -34,8 +34,8 @@ use crate::caller::Caller;
 use crate::extract::{ApiQuery, PathParam, invalid_field};
 use crate::problems::{self, ApiError};
 
-/// An entry includes the profiles of at most this many users that its last message mentions. That
-/// is enough for about one line of preview.
+/// An entry of the conversation list includes the profiles of at most this many users that its last
+/// message mentions. That is enough for about one line of preview.
 const MENTIONED_PROFILES_MAX: usize = 4;
 
 /// List your conversations.
@@ -82,9 +82,9 @@ pub(crate) async fn list(
             return Err(invalid_field("since", "cannot be combined with a filter").into());
         }
         Some(since) => {
-            // If the changes span several pages, each page's `next_after` is itself a token, which
-            // the client passes back as `after`. So `after`, if present, is used instead of
-            // `since`.
+            // Prefer `after` to `since`. If the changes to the list span several pages, each page's
+            // `next_after` is a token of the same kind as `since`, and the client passes it back as
+            // `after`.
             let since =
                 after.map_or(parse_token("since", &since), |it| parse_token("after", &it))?;
             state.lists.changes(user, owner, &since, limit).await?
@@ -146,8 +146,8 @@ pub(crate) async fn show(
         let barrier = state.shards.router().read_barrier(user.slot()).await;
         barrier.map_err(|error| problems::from_route(&error))?;
     }
-    // The list entry may be missing, because a member can learn of a conversation before it is
-    // added to their list.
+    // The conversation may have no entry in the user's conversation list yet, because a member can
+    // learn of a conversation before it is added to their list.
     let entry = state.shards.list_entry(user, id).await?.map(|entry| ListEntry::new(id, entry));
     let flags = entry.as_ref().map(OwnEntry::new).unwrap_or_default();
     let summary = state.lists.summary(user, id, entry.as_ref()).await?.ok_or_else(not_found)?;

@@ -411,8 +411,8 @@ pub(crate) fn group_ids(group: &GroupId, id: ConversationId) -> GroupIds {
 }
 
 impl ApiState {
-    /// Checks that `caller` may add `members` to group `id` now. Each user has a limit on how fast
-    /// others can add conversations to their list.
+    /// Checks that `caller` may add `members` to group `id` now. Each member has a limit on how
+    /// fast other users can add conversations to that member's conversation list.
     ///
     /// Returns the members whose limit this addition counts against. The application's backend is
     /// not limited.
@@ -566,8 +566,8 @@ impl ApiState {
     }
 }
 
-/// Reads a group, the role of the member `user`, and the custom data. The roster of a channel has
-/// only its owners and admins.
+/// A query for a group, its custom data, and the role of the member `user`. For a channel, the list
+/// of members has only the owners and admins.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadGroup {
     user: Option<UserId>,
@@ -603,7 +603,8 @@ impl Query for ReadGroup {
     }
 }
 
-/// Reads why a user is not a member of this group.
+/// A query that looks up, for each of several users, whether they left group `id`, were removed
+/// from it or are banned.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadDepartures {
     id: ConversationId,

@@ -225,7 +225,8 @@ impl ApiState {
     }
 }
 
-/// Checks that `user` has `permission` in the group, and returns the group's head.
+/// Checks that `user` has `permission` in the group, and returns the group's summary row (its
+/// head).
 pub(crate) fn require_permission(
     shard: &LocalShard,
     user: &UserId,
@@ -239,7 +240,8 @@ pub(crate) fn require_permission(
     Ok(head)
 }
 
-/// Checks that `user` may create an invitation, and reads the group's invitation epoch.
+/// A query that checks that `user` may create an invitation, and returns the epoch to store in the
+/// invitation. Any later removal of a member has a higher epoch.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AuthorizeInvitation {
     user: UserId,

@@ -75,7 +75,8 @@ pub(crate) async fn create(
     let replaces = request.replaces.map(|id| parse_key_id("replaces", &id)).transpose()?;
     let command = KeyBackupCommand::Create { key_id, replaces };
     propose_to_key_backup(&state.router, &caller.user, command).await?;
-    // Another device may have replaced or deleted the new backup already.
+    // Read the new backup for the response. Another device may already have replaced or deleted it,
+    // which is reported as a conflict.
     let backup = read_backup(&state, &caller.user).await?.filter(|backup| backup.key_id == key_id);
     let backup = backup.ok_or_else(|| Problem::from(Conflict::OtherBackupKey))?;
     Ok(Json(KeyBackup::from(backup)))
@@ -95,7 +96,7 @@ pub(crate) async fn delete(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
 ) -> Result<StatusCode, ApiError> {
-    // Read the backup first, so that the command can name its key id. If the command is delayed, it
+    // Read the backup first, so that the command can name the backup's key id. A delayed command
     // then cannot delete a backup that was created later.
     if let Some(backup) = read_backup(&state, &caller.user).await? {
         let command = KeyBackupCommand::Delete { key_id: backup.key_id };

@@ -244,8 +244,7 @@ fn parse_id(id: &str) -> Result<ConversationId, Problem> {
 }
 
 impl ApiState {
-    /// Proposes a command that changes the row that the conversation stores for the caller as a
-    /// member.
+    /// Proposes a command that changes the caller's membership row in conversation `id`.
     async fn update_member(
         &self,
         id: ConversationId,
@@ -295,8 +294,8 @@ impl ApiState {
         .await
     }
 
-    /// Changes the entry of a conversation in the user's own list. The closure `command` builds the
-    /// command to propose from the conversation's id and its last seq.
+    /// Changes a conversation's entry in the conversation list of `user`. The closure `command` is
+    /// given the conversation's id and last seq, and returns the command to propose.
     async fn update_entry(
         &self,
         user: &UserId,
@@ -308,8 +307,9 @@ impl ApiState {
         let command = command(id, visible.last_seq);
         let mut outcome = self.propose_to_user(user, &command).await?.outcome;
         if outcome == Outcome::Refused(Refusal::NoSuchConversation) {
-            // The list entry may be missing, because a member can learn of a conversation before it
-            // is added to their list.
+            // The conversation has no entry in the user's conversation list yet. That is possible
+            // because a member can learn of a conversation before it is added to their list. Add
+            // the entry, and try again.
             let to = match &*visible.kind {
                 ConversationKind::Group { group, .. } => ListTarget::Group(group.clone()),
                 ConversationKind::Direct { low, high } => {

@@ -100,8 +100,8 @@ impl Query for ReadMemberPage {
         self.id.slot()
     }
 
-    /// Reads the page and then checks the caller's access. In this order, a caller who is removed
-    /// during the read cannot see members who joined after the removal.
+    /// Reads the page first, and checks the caller's access afterwards. This order ensures that a
+    /// caller who is removed during the read cannot see members who joined after the removal.
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let head = shard.head(self.id)?.filter(|head| !head.deleted);
         let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;

@@ -219,15 +219,15 @@ impl ApiState {
 pub(crate) struct StoredMessage {
     message: Message,
     patch: Option<MessagePatch>,
-    /// The conversation's view, including all members. For a channel, it includes only the owners
-    /// and admins.
+    /// The conversation's state, with all of its members. For a channel, only the owners and admins
+    /// are included.
     conversation: ConversationView,
     /// The changes to the message, in order.
     pub(crate) trail: Vec<Change>,
 }
 
-/// Reads a message that `user` may read, and its changes. The limit on edits keeps the changes of
-/// one message below 5 MiB in total.
+/// A query for a message that `user` may read, and for its changes (edits, deletion and reactions).
+/// The limit on edits keeps the changes of one message below 5 MiB in total.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadMessage {
     user: UserId,

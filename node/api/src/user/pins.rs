@@ -171,7 +171,8 @@ impl Query for ReadPins {
         let mut next = None;
         for seq in pins.range(..self.before).rev().filter(|seq| visible.contains(**seq)) {
             let mut found = shard.messages(self.id, MessageRange::single(*seq))?;
-            // A pinned message may have been deleted since the conversation's head was read.
+            // Skip a message that has been deleted since the list of pins was read from the
+            // conversation's head.
             found.retain(chat::Message::has_content);
             let patches = visible.patches(shard, &found)?;
             if !found.iter().all(|message| size.try_add(message_bytes(message, patches.get(seq)))) {

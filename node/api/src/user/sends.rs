@@ -1,5 +1,7 @@
-//! Endpoints that do over HTTP what a client otherwise does on a connection: send a message and
-//! confirm reading. Also streams the text of a message that is still being written.
+//! HTTP endpoints for what a client otherwise does over its real-time connection: sending a message
+//! and confirming that it has read messages.
+//!
+//! Further endpoints stream the text of a message that is still being written.
 
 use std::sync::Arc;
 

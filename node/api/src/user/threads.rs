@@ -1,4 +1,5 @@
-//! `GET /v1/messages/{id}/replies`: lists one thread, from the index that its shard keeps.
+//! `GET /v1/messages/{id}/replies`: lists the messages of one thread, using the index of replies
+//! that the conversation's shard keeps.
 
 use std::sync::Arc;
 
@@ -97,8 +98,9 @@ impl Query for ReadThread {
         let CanonicalId { conversation: id, seq: root } = self.root;
         let not_found = || Problem::new(ProblemCode::NotFound, "no such message");
         let visible = history::visible_history(shard, &self.user, id)?.ok_or_else(not_found)?;
-        // Replies are listed even if the thread's first message has expired, or was sent before the
-        // user joined.
+        // If the thread's first message has expired, or was sent before the user joined, the
+        // replies are still listed. Such a thread is `not_found` only if it has no visible reply
+        // either.
         let hidden_up_to = Seq(visible.visible_from.0.saturating_sub(1));
         if !(visible.expired.0..=visible.last_seq).contains(&root)
             && shard.replies(id, root, hidden_up_to, 1)?.is_empty()
@@ -115,8 +117,8 @@ impl Query for ReadThread {
         seqs.retain(|seq| visible.contains(*seq));
         let mut page = visible.empty_page();
         let mut size = PageSize::new(PAGE_BYTES_MAX);
-        // The cursor also advances past messages that have expired since `seqs` was read, although
-        // they are not on the page.
+        // `last_read` becomes the cursor of the next page. It also advances past messages that have
+        // expired since `seqs` was read, although they are not on the page.
         let mut last_read = None;
         for seq in seqs.iter().take(self.limit) {
             let found = shard.messages(id, MessageRange::single(*seq))?;

@@ -34,9 +34,11 @@ const LIMIT_MAX: u32 = 50;
 /// The maximum number of matches that a scan keeps. It exceeds [`LIMIT_MAX`], because some of the
 /// matching users may have blocked the caller and are then left out.
 const CANDIDATES_MAX: usize = 100;
-/// A scan normally reads at most as many accounts from a shard as the shard has slots, which is
-/// 16,384 over all shards. For a shard with fewer slots than this constant, it reads up to this
-/// many.
+/// The lower bound for how many accounts a scan may read from one shard.
+///
+/// A scan may read as many accounts from a shard as the shard has slots, which adds up to 16,384
+/// over all shards. If a shard has fewer slots than this constant, the scan may read this many
+/// instead.
 const ACCOUNTS_PER_SHARD_MIN: usize = 64;
 /// Slots that one query scans.
 const SLOTS_PER_STEP: u16 = 256;

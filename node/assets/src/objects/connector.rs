@@ -12,8 +12,9 @@ use transport::outgoing::{self, PooledClient};
 
 use super::ObjectStoreError;
 
-/// Creates HTTP clients for a store and for its credential provider. A client may have to allow
-/// plain HTTP, because the credentials of a cloud instance's role are served that way.
+/// Creates HTTP clients for an object store and for its credential provider. A client may have to
+/// allow plain HTTP, because cloud providers serve the credentials of an instance's role without
+/// TLS.
 #[derive(Debug)]
 pub(super) struct TransportConnector(PooledClient);
 

@@ -129,8 +129,8 @@ impl AssetService {
         let session = self.session_entry(id, &upload.owner)?;
         let mut session = session.lock().await;
         *session = None;
-        // The upload may have become an asset whose record some replicas have not applied yet, so
-        // use a linearizable read.
+        // Discard the upload only if it has not become an asset. The read must be linearizable,
+        // because some replicas may not have applied the asset's record yet.
         if self.current_record(id).await?.is_none() {
             self.discard(id, &upload.owner).await;
         }

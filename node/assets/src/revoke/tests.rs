@@ -150,7 +150,8 @@ async fn recipient_has_access_only_while_a_message_references_the_asset() {
 async fn message_with_stale_grant_is_refused_and_its_retry_accepted() {
     let fixture = Fixture::new();
     let asset = fixture.upload().await;
-    // This grant is for the first message, so the conversation does not exist yet.
+    // The grant is made for the conversation's first message, so the conversation does not exist
+    // yet.
     let early = fixture.grant(asset).await;
     fixture.advance_past_ttl();
     fixture.assets.revoke_all().await;

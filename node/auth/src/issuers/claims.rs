@@ -1,5 +1,5 @@
-//! Reads the claims of a verified token, such as which user it is for. Providers differ in which
-//! claims they use for that.
+//! Reads the claims of a verified token, such as which user it is for. Identity providers differ in
+//! which claims they use for each piece of information.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,8 +41,8 @@ impl Claims {
         self.0.get(name).map_or(&Value::Null, |value| &value.0)
     }
 
-    /// Refuses a token that the issuer made for another purpose (RFC 8725, section 3.11).
-    /// `header_type` is the `typ` of its header.
+    /// Refuses a token that the issuer made for a purpose other than signing in (RFC 8725, section
+    /// 3.11). `header_type` is the `typ` of the token's header.
     pub(super) fn check_type(&self, header_type: Option<&str>) -> Result<(), IssuerError> {
         let header_type = header_type.unwrap_or_default().to_ascii_lowercase();
         let explicit = header_type.trim_start_matches("application/").strip_suffix("+jwt");
@@ -102,8 +102,8 @@ impl Claims {
 
     /// Returns the user id from the claim whose name is `name`.
     pub(super) fn user(&self, name: &str) -> Result<UserId, IssuerError> {
-        // An email address must be verified. If the provider does not verify addresses, anyone can
-        // enter another person's.
+        // If the user id is an email address, refuse an address that is marked as unverified.
+        // Without verification, anyone can enter another person's address.
         let verified = self.get("email_verified");
         if name == "email" && (verified == false || verified == "false") {
             return Err(IssuerError::bad_claim(
@@ -138,10 +138,12 @@ impl Claims {
         let text = |claim| self.get(claim).as_str().unwrap_or_default();
         let issued_at = times.issued_at.unwrap_or(times.expires_at);
         let full_name = format!("{} {}", text("given_name"), text("family_name"));
-        // A provider may put the real name only into its ID tokens, and just a username into its
-        // other tokens. The more recently issued name wins, so the display name would alternate
-        // between the two. To prevent that, give a username an issue time far older than that of
-        // any real name.
+        // Make sure that a real name always wins over a username, by giving a username an issue
+        // time far older than that of any real name.
+        //
+        // The account keeps the name with the latest issue time. A provider may put the real name
+        // only into its ID tokens, and just a username into its other tokens. With their true issue
+        // times, the display name would alternate between the two.
         let long_ago = Timestamp(issued_at.0 / 1000);
         let real_names = [text("name"), &full_name].map(|name| (name, issued_at));
         let usernames = USERNAME_CLAIMS.map(|claim| (text(claim), long_ago));

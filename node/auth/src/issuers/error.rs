@@ -115,7 +115,8 @@ impl From<IssuerError> for Problem {
     fn from(error: IssuerError) -> Self {
         let problem = Self::new(ProblemCode::Unauthenticated, error.to_string());
         match error {
-            // Return a retryable error. A 401 response would make the client sign in again or sign
+            // The issuer's keys have not been loaded, so the token may well be valid. Return a
+            // retryable error, because a 401 response would make the client sign in again or sign
             // out.
             IssuerError::NoKeys => Self::new(ProblemCode::Unavailable, error.to_string())
                 .with_retry_after(std::time::Duration::from_secs(1)),

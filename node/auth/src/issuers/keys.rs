@@ -94,8 +94,8 @@ struct Jwk {
     e: Option<String>,
 }
 
-/// Parses a JWK set, PEM public keys, or one PEM certificate. An RSA key that names no algorithm is
-/// bound to `rsa`.
+/// Parses a JWK set, PEM public keys, or one PEM certificate. If an RSA key does not name its
+/// algorithm, the configured algorithm `rsa` applies.
 ///
 /// # Errors
 /// If the text is malformed, or has no usable key or more than [`KEYS_MAX`].
@@ -174,7 +174,7 @@ fn member(name: &str, value: Option<String>) -> Result<Vec<u8>, String> {
 
 /// Builds a key from big-endian integers, and refuses a weak one.
 fn rsa_key(modulus: &[u8], exponent: &[u8]) -> Result<DecodingKey, String> {
-    // DER and some providers prefix a zero byte, which `ring` refuses.
+    // Strip leading zero bytes. DER and some providers add one, and `ring` refuses it.
     let [modulus, exponent] = [modulus, exponent]
         .map(|number| &number[number.iter().take_while(|byte| **byte == 0).count()..]);
     let bits = modulus.first().map_or(0, |top| 8 * modulus.len() - top.leading_zeros() as usize);
@@ -206,8 +206,8 @@ fn parse_pem(text: &str, rsa: &[Algorithm]) -> Result<Vec<IssuerKey>, String> {
             let (_, parsed) = X509Certificate::from_der(der).map_err(|_| "invalid certificate")?;
             Ok(vec![parse_spki(parsed.public_key().raw, rsa)?])
         }
-        // Several certificates may be a chain. Accepting all of them would let the chain's CAs sign
-        // tokens.
+        // Refuse several certificates, because they may be a chain. Accepting all of their keys
+        // would let the chain's CAs sign tokens.
         _ => Err("contains several certificates; list the signing keys instead, as printed by \
                   `openssl x509 -pubkey -noout`"
             .to_owned()),

@@ -131,8 +131,10 @@ impl KeySource {
         }
     }
 
-    /// Loads the keys after none of them verified a token. Returns `None` for a file, if the last
-    /// such fetch was too recent, or if waiting for a concurrent one timed out.
+    /// Fetches the keys again because none of the known keys verified a token.
+    ///
+    /// Returns `None` without fetching if the keys come from a file, if the last such fetch was too
+    /// recent, or if waiting for a concurrent fetch timed out.
     pub(super) async fn read_on_miss(&self) -> Option<Result<Vec<IssuerKey>, String>> {
         let Self::Url(server) = self else { return None };
         let mut last_miss_fetch =

@@ -1,17 +1,19 @@
 //! Admission control for messages. When a node is short of capacity, it refuses messages from the
 //! senders that have the most messages in flight (decision 0067).
 //!
-//! **When.** As in CoDel (RFC 8289), a queue is *standing* if, for a whole interval, every message
-//! is delayed by more than a target delay. The queueing delay of a message is its latency minus the
-//! lowest latency that the node has seen, so a distant quorum or a slow disk does not count. When
-//! the queue is standing, the node limits the number of messages in flight. It sets the limit to
-//! the number of messages that it can complete in a period as long as that lowest latency plus the
-//! target delay (Little's law).
+//! **When messages are refused.** The queueing delay of a message is its latency minus the lowest
+//! latency that the node has seen. A distant quorum or a slow disk therefore does not count as
+//! queueing. As in CoDel (RFC 8289), the queue is *standing* if, for a whole interval, the queueing
+//! delay of every message exceeds a target delay.
 //!
-//! **Who.** Each message in flight holds a permit. A sender may hold as many permits as are still
-//! free (the dynamic threshold of Choudhury and Hahne), or an equal share of the limit if that is
-//! more. The heaviest sender reaches this threshold first, and a sender with nothing in flight
-//! never does.
+//! When the queue is standing, the node limits the number of messages in flight. By Little's law,
+//! it sets the limit to its measured throughput times the acceptable latency, which is the lowest
+//! latency plus the target delay.
+//!
+//! **Whose messages are refused.** Each message in flight holds a permit. A sender may hold as many
+//! permits as are still free (the dynamic threshold of Choudhury and Hahne), or an equal share of
+//! the limit if that is more. The heaviest sender reaches this threshold first, and a sender with
+//! nothing in flight never does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,8 +31,10 @@ const STANDING_QUEUE_DURATION_MIN: Duration = Duration::from_millis(200);
 /// A queue counts as standing only with at least this many messages in flight. With fewer, a high
 /// latency is not caused by this node's senders.
 const STANDING_QUEUE_LENGTH_MIN: usize = 256;
-/// The limit is never lowered below this value. As a result, no message is refused while at most
-/// [`STANDING_QUEUE_LENGTH_MIN`] are in flight.
+/// The limit is never lowered below this value.
+///
+/// A sender may hold as many permits as are free, which allows even a single sender half of the
+/// limit. So no message is refused while at most [`STANDING_QUEUE_LENGTH_MIN`] are in flight.
 const LIMIT_MIN: usize = 2 * STANDING_QUEUE_LENGTH_MIN;
 /// The limit of a node without a standing queue.
 const LIMIT_MAX: usize = 16_384;
@@ -58,11 +62,11 @@ struct NodeLoad {
     in_flight: usize,
     /// The number of senders that have messages in flight.
     active_senders: usize,
-    /// The lowest latency since the node started.
+    /// The lowest latency since the node started, which counts as the latency without queueing.
     ///
-    /// It is never raised. If the node measured it afresh under load, it would mistake the delay
-    /// caused by other nodes' queued messages for the normal latency, and add a queue of its own on
-    /// top.
+    /// It is never raised. A new measurement under load would include the delay that other nodes'
+    /// queued messages cause. The node would mistake that for the normal latency, and allow a queue
+    /// of its own on top.
     base_latency: Duration,
     /// The start of the current period in which every message has exceeded the target delay, and
     /// the number of messages completed in that period.
@@ -87,10 +91,12 @@ impl NodeLoad {
     fn admits(&self, now: Instant, held: usize) -> bool {
         let limit = self.limit(now);
         let free = limit.saturating_sub(self.in_flight);
-        // Just after the limit was lowered, no permits are free, so the `held <= free` rule would
-        // treat light and heavy senders alike. A sender is therefore also admitted if it is within
-        // its equal share of the limit. That applies only while fewer than `LIMIT_MAX` messages are
-        // in flight. The permits beyond that are reserved for senders with nothing in flight.
+        // Besides the rule `held <= free`, admit a sender that is within its equal share of the
+        // limit. Just after the limit was lowered, no permits are free, so the first rule alone
+        // would refuse light senders as well as heavy ones.
+        //
+        // The equal share applies only while fewer than `LIMIT_MAX` messages are in flight. The
+        // permits beyond that are reserved for senders with nothing in flight.
         let is_within_share =
             self.in_flight < LIMIT_MAX && held <= limit / (self.active_senders + 1);
         self.in_flight < IN_FLIGHT_MAX && (held <= free || is_within_share)

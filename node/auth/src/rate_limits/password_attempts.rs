@@ -24,8 +24,8 @@ use super::{KEYS_MAX, RateLimitError};
 const FREE_ATTEMPTS: u32 = 30;
 /// The first delay; each further attempt doubles it.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-/// How often the delay doubles at most. This caps it at about a minute, which leaves an attacker on
-/// the order of a thousand attempts a day.
+/// The maximum number of times that the delay doubles. This caps the delay at about a minute, which
+/// leaves an attacker on the order of a thousand attempts a day.
 const DOUBLINGS_MAX: u32 = 6;
 /// The attempts of an address or session are forgotten after this long without another attempt.
 const FORGET_AFTER: Duration = Duration::from_secs(15 * 60);
@@ -170,7 +170,8 @@ impl PasswordAttempts {
 }
 
 impl AttemptCounts {
-    /// Takes one attempt from the allowance of the unknown addresses of `user`.
+    /// Takes one attempt from the allowance that all unknown addresses share for the account
+    /// `user`.
     fn take(&mut self, now: Instant, user: &UserId) -> Result<(), RateLimitError> {
         let full_at = self.full_at.get(user).map_or(now, |at| now.max(*at)) + ACCOUNT_INTERVAL;
         let retry_after = (full_at - now).saturating_sub(ACCOUNT_INTERVAL * ACCOUNT_BURST);
@@ -184,8 +185,8 @@ impl AttemptCounts {
         Ok(())
     }
 
-    /// Returns an attempt to the allowance that unknown addresses share for `user`, if an attempt
-    /// from `origin` takes from that allowance.
+    /// Gives one attempt back to the allowance that unknown addresses share for `user`. Does
+    /// nothing if attempts from `origin` do not use that allowance.
     fn refund(&mut self, now: Instant, user: &UserId, origin: AttemptOrigin) {
         if origin == AttemptOrigin::UnknownAddress
             && let Some(full_at) = self.full_at.pop(user)

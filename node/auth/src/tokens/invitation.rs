@@ -22,8 +22,8 @@ pub struct Invitation {
     pub by: UserId,
     /// When it stops being accepted.
     pub expires_at: Timestamp,
-    /// The number of the group's latest change when the invitation was created. The invitation does
-    /// not admit a user who was removed by a later change.
+    /// The group's latest change number when the invitation was created. Removing a member counts
+    /// as a change, and the invitation does not admit a user who was removed by a later change.
     pub change: ChangeNumber,
 }
 

@@ -1,8 +1,8 @@
-//! Updates the previous backup's asset list, and reuses the data chunks that it names. All calls
-//! block on the disk.
+//! Builds a backup's list of assets by updating the previous backup's list, so that the chunks of
+//! asset data that are already stored are reused. All calls block on the disk.
 //!
-//! The list and the asset records have the same keys, so they are compared with a merge join, and
-//! neither is held in memory in full.
+//! The list and the assets' records in the shards have the same keys. They are therefore compared
+//! with a merge join, and neither is held in memory in full.
 //!
 //! The list is stored in layers, each of which holds changes to the layers before it. Every change
 //! to an asset also erases the asset's previous entry, so no asset appears in two layers.
@@ -26,8 +26,8 @@ const STEP_RECORDS: usize = 1024;
 pub(super) enum Step {
     /// This asset's data is not in the backup directory yet, and must be copied.
     Copy(AssetId, Box<Asset>),
-    /// The data of all assets of this step is in the backup directory already. More records may
-    /// follow.
+    /// No asset that this step looked at needs copying, because the backup directory has their data
+    /// already. More records may follow.
     Reused,
 }
 
@@ -37,12 +37,13 @@ pub(super) struct AssetListBuilder {
     section: AssetSection,
     update: LayerUpdate,
     previous: MergedLayers,
-    /// The first entry of `previous` that no record has been compared with.
+    /// The next entry of `previous`, which has not been matched with an asset record yet.
     unmatched: Option<Row>,
 }
 
 impl AssetListBuilder {
-    /// Starts from the `previous` list. The assets in its damaged parts are copied again.
+    /// Starts from the `previous` list. If parts of that list are damaged, the data of the assets
+    /// in those parts is copied again.
     pub(super) fn new(repo: &BackupRepository, previous: &[LayerRef]) -> Result<Self, Error> {
         let mut layers = Layers::load(repo, previous).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the previous backup's asset list: copying all assets");

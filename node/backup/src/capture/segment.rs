@@ -58,12 +58,12 @@ struct EntryWriter {
 }
 
 impl BackupCapture {
-    /// Writes the entries after the `previous` segment to `repo` and returns the new segment's
-    /// manifest, which the caller must publish.
+    /// Writes the log entries that follow the `previous` segment to `repo`. Returns the new
+    /// segment's manifest, which the caller must publish.
     ///
-    /// If there is no previous segment, or the logs no longer reach back to it, the segment starts
-    /// a new series. That series cannot be replayed on top of any existing backup, only on top of
-    /// the next one.
+    /// If there is no previous segment, or the logs no longer reach back to it, the new segment
+    /// starts a new series, that is, a new gapless run of segments. That series cannot be replayed
+    /// on top of any existing backup, only on top of the next one.
     pub(crate) async fn capture_segment(
         &self,
         repo: &BackupRepository,
@@ -121,9 +121,11 @@ impl BackupCapture {
         try_join_all(reads).await
     }
 
-    /// Copies each group's entries between the end of the `previous` segment and the end of the new
-    /// one. Returns `false` if some entries are no longer available. The copied ones are then
-    /// useless.
+    /// Copies each group's log entries from the end of the `previous` segment to the end of the new
+    /// one.
+    ///
+    /// Returns `false` if some entries are no longer available. The entries that were copied are
+    /// then useless, because they cannot be replayed across the gap.
     async fn copy_entries(
         &self,
         previous: &Manifest,
@@ -219,8 +221,8 @@ impl EntryWriter {
         Ok(())
     }
 
-    /// Returns the result for a segment from which entries are missing. The entries collected so
-    /// far are useless, so the assets that they created are dropped too.
+    /// Returns the result of `copy_entries` for the case that log entries are missing. The entries
+    /// collected so far are then useless, so this also forgets the assets that they created.
     fn into_gap(mut self) -> (bool, Self) {
         self.assets.clear();
         (false, self)

@@ -25,8 +25,8 @@ use crate::repository::{BackupRepository, PacedRepository};
 /// If a view of a shard is lost midway, the copy starts again with a new one. The backup fails
 /// after this many views of one shard.
 const VIEW_ATTEMPTS_MAX: u32 = 4;
-/// How many of the attempts to read a shard go to the preferred replica. That is the replica that
-/// can list the changes since the state that the backup directory has.
+/// How many of the attempts to read a shard go to the preferred replica. A replica is preferred if
+/// it can list the changes since the previous backup, which avoids a full copy.
 const PREFERRED_ATTEMPTS_MAX: u32 = 2;
 /// The checksum of the stored rows is computed in steps of this many bytes, with a pause after
 /// each.
@@ -37,14 +37,15 @@ pub(crate) struct ViewRequest {
     pub(crate) group: GroupId,
     pub(crate) slots: Range<u16>,
     pub(crate) pass: Pass,
-    /// The checkpoint that the backup directory already has. The view returns the changes since
-    /// then, if it can.
+    /// The checkpoint of the tables up to which the backup directory already has the rows. If it
+    /// can, the view returns only the changes since then.
     pub(crate) since: Option<SourceCheckpoint>,
 }
 
 impl ViewRequest {
     /// Returns the table engine's id for the checkpoint `since`. The id is meaningful only on the
-    /// node that made the checkpoint, because only that node's tables continue from it.
+    /// node that made the checkpoint, because each node's tables have their own history of
+    /// checkpoints.
     pub(crate) fn since_id(&self) -> Option<CheckpointId> {
         self.since.map(|it| CheckpointId { incarnation: it.incarnation, generation: it.generation })
     }
@@ -138,7 +139,8 @@ pub(super) async fn copy_shard(
 ) -> Result<GroupSection, Error> {
     let mut request = ViewRequest { group, slots: slots.clone(), pass: Pass::All, since: None };
     let mut base = Parts::default();
-    // After a split, both new shards use the previous backup of the original shard as their base.
+    // Find the section of the previous backup that covers this shard's slots. After a split, that
+    // is the section of the original shard, so both halves use it as their base.
     let has_slots = |it: &&GroupSection| it.first_slot <= slots.start && slots.end <= it.end_slot;
     let section = previous.and_then(|previous| previous.groups.iter().find(has_slots));
     if let Some(section) = section
@@ -268,8 +270,8 @@ fn load_base(
 /// Reads a view of the shard and applies its changes to `base`. If the view is lost midway, starts
 /// again with a new view.
 ///
-/// The new view is at a later point in the log. That is safe, because it does not change the order
-/// in which the backup reads.
+/// The new view is at a later point in the log. The backup stays consistent, because that depends
+/// only on the order of its passes.
 async fn copy_with_retries(
     views: &impl ShardViews,
     paced: &mut PacedRepository,

@@ -1,10 +1,12 @@
 //! Repairs the references between merged shards, whose copies are from different points in time.
 //!
 //! In a backup, user rows are never older than the conversations that refer to them. After a merge
-//! they can be, so this pass adds the accounts and list entries that are missing. The check that
-//! follows every restore then handles user rows that are newer than the conversations. The pass
-//! also adds the asset grants that messages rely on, and collects the data of assets from the
-//! survivors.
+//! they can be older, so this pass adds the accounts and conversation list entries that are
+//! missing. User rows that are newer than the conversations are handled afterwards, by the check
+//! that follows every restore.
+//!
+//! The pass also adds the grants that give conversations access to the assets of their messages,
+//! and collects the data of assets from the surviving nodes.
 
 use std::collections::BTreeSet;
 
@@ -138,12 +140,13 @@ impl Repairer<'_> {
         Ok(())
     }
 
-    /// Grants an asset to a conversation in which a message references it.
+    /// Grants an asset to a conversation in which a message references it, if that grant is
+    /// missing. Without it, members could not download the asset, and the sweep could delete it as
+    /// unsent.
     ///
     /// The grant can be missing for two reasons. If the copy of the asset's record is older than
     /// the copy of the conversation, the record may predate the grant. If the record is newer, the
-    /// grant may have been revoked because the message was deleted in between. Without the grant,
-    /// members could not download the asset, and the sweep could delete it as unsent.
+    /// grant may have been revoked because the message was deleted in between.
     fn ensure_granted(
         &self,
         conversation: ConversationId,

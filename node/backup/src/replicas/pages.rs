@@ -12,11 +12,11 @@ use crate::capture::Pass;
 
 /// Bytes of rows read for one page. Other work can use the thread between two pages.
 pub(crate) const PAGE_BYTES: usize = 256 << 10;
-/// The maximum number of erasures in one page. Each may make the backup rewrite a chunk, and the
-/// view is idle during that time.
+/// The maximum number of erasures in one page. Each erasure may make the backup rewrite a chunk,
+/// which delays its request for the next page and leaves the view idle.
 const PAGE_ERASURES_MAX: usize = 64;
-/// A checkpoint id that is unrelated to every real checkpoint. It is used in place of `since` when
-/// there is no earlier state to list the changes from.
+/// A checkpoint id that matches no real checkpoint. It is used in place of `since` when there is no
+/// earlier backup from which to list the changes.
 const UNRELATED: CheckpointId = CheckpointId { incarnation: 0, generation: u64::MAX };
 
 /// One page of a view, with consecutive changes. A page may be empty, if all the rows that were

@@ -1,5 +1,7 @@
-//! The views of shards that this node keeps open for backups. An open view keeps compaction from
-//! freeing disk space, so both the number of open views and their idle time are limited.
+//! The views (consistent snapshots) of shards that this node keeps open for backups.
+//!
+//! An open view keeps compaction from freeing disk space, so both the number of open views and
+//! their idle time are limited.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,8 +5,8 @@ use runtime::byte_rate::ByteRateLimiter;
 
 use super::BackupRepository;
 
-/// A repository with a single rate limit, which covers both the reads from the repository and the
-/// reads of data to be stored in it.
+/// A repository with a rate limit. The one limit covers both reading chunks from the repository and
+/// reading the data that is to be stored in it.
 pub(crate) struct PacedRepository {
     pub(crate) repo: BackupRepository,
     pub(crate) limiter: ByteRateLimiter,

@@ -6,8 +6,9 @@
 //! damage is found.
 //!
 //! The first two bytes of a chunk's name put it into one of 65,536 *buckets*. A cursor cycles
-//! through the buckets, and one full cycle is a *pass*. Old backups are removed as time passes and
-//! as later backups are taken, so both of these move the cursor:
+//! through the buckets, and one full cycle is a *pass*. A pass should finish before the old backups
+//! are removed. They are removed both as time passes and as later backups are taken, so both of
+//! these move the cursor:
 //!
 //! * Time: [`scrub_if_due`] spreads a pass over a given period.
 //! * Backups: [`scrub_before_backup`] makes sure that the cursor has moved by a given share of a
@@ -28,8 +29,8 @@ const BUCKETS: u32 = 1 << 16;
 /// The time-based scrub divides a pass into this many steps. Each step also reads the indexes of
 /// the backups.
 const STEPS_PER_PASS: u32 = 16;
-/// Each backup first rereads at least this many bytes, which takes a second at the default rate. A
-/// small directory is thus checked completely at every backup.
+/// Before each backup, the scrub rereads at least this many bytes of chunks, which takes a second
+/// at the default rate. A small directory is thus checked completely at every backup.
 const BACKUP_REREAD_BYTES_MIN: u64 = 32 << 20;
 /// The file that holds the [`Progress`]. Version 0.2 uses a different file, `scrub.progress`.
 const PROGRESS_FILE: &str = "scrub.cursor";

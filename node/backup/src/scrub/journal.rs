@@ -1,12 +1,13 @@
 //! Background scrubber that checks every journal record once an hour, to find damage before the
 //! record is needed.
 //!
-//! A damaged record would prevent the next start and could not be sent to a lagging follower.
+//! A damaged record would prevent the node's next start, and could not be sent to a lagging
+//! follower.
 //!
-//! A damaged segment is retired: the node stops using it and removes it. That loses nothing,
-//! because the segment's applied entries are in the tables, and the rest of its content is in
-//! memory and is rewritten to the next segment (decision 19). The node thus repairs itself, without
-//! peers, before a restart would need to read that segment.
+//! A journal file (segment) with a damaged record is *retired*: the node stops using it and removes
+//! it. That loses nothing. The segment's applied entries are in the tables, and the rest of its
+//! content is in memory and is rewritten to the next segment (decision 19). The node thus repairs
+//! itself, without peers, before a restart would need to read the damaged segment.
 
 use std::time::Duration;
 

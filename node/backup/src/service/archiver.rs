@@ -1,9 +1,10 @@
 //! Maintains the log archive in this node's backup directory. The metadata group's leader appends
 //! segments periodically, and any node appends one before it takes a backup.
 //!
-//! The position to continue from is read from the newest segment, so a restarted process, or
-//! another node that shares the directory, resumes there. If the shards have already purged the
-//! entries after it, a new series of segments starts and a backup becomes due.
+//! Each segment continues where the newest stored segment ends. A restarted process, or another
+//! node that shares the directory, therefore resumes at the right position. If the shards have
+//! already purged the log entries that follow that position, the archive has a gap. A new series of
+//! segments then starts, and a backup becomes due.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,8 +27,8 @@ const LAG_INTERVAL: Duration = Duration::from_secs(1);
 /// of any one node.
 ///
 /// This ensures that log entries are archived before they are purged. After a snapshot, a shard
-/// retains 64 MiB or 50,000 entries of its log. Both amounts exceed this limit, even if the entries
-/// are as small as possible.
+/// retains 64 MiB or 50,000 entries of its log. Both amounts exceed this limit, because even 50,000
+/// of the smallest possible entries take more bytes.
 const UNARCHIVED_BYTES_MAX: u64 = 4 << 20;
 /// The number of newest backups for which the log archive is retained. The archive holds everything
 /// that was written since the oldest of these backups, so its size grows with those writes.
@@ -67,8 +68,10 @@ impl BackupService {
         }
     }
 
-    /// Returns the number of applied entries that this node has yet to archive. Until the node has
-    /// written its first segment, they are counted from when it became the metadata group's leader.
+    /// Returns the number of applied log entries that this node has yet to archive.
+    ///
+    /// If the node has not written a segment yet, it counts the entries that were applied since it
+    /// became the metadata group's leader.
     fn archive_lag(&self) -> u64 {
         let raft = &self.0.deps.raft;
         let mut archived = self.0.archived_indexes.lock();

@@ -62,7 +62,8 @@ impl DirectoryDamage {
     }
 }
 
-/// Returns the time between two backups. If they are taken only on request, it assumes the default.
+/// Returns the time between two scheduled backups. If backups are taken only on request, returns
+/// the default interval.
 fn backup_interval_ms(config: &BackupConfig) -> u64 {
     let scheduled = Some(config.every_seconds).filter(|seconds| *seconds > 0);
     scheduled.unwrap_or(BackupConfig::default().every_seconds).saturating_mul(1000)
@@ -76,8 +77,8 @@ impl BackupService {
 
     /// Rereads the directory in the background. Never returns.
     pub(super) async fn run_scrubber(&self) {
-        // Check the directory right after startup. The markers of damaged chunks are on disk, so
-        // damage found before a restart is reported again.
+        // Look for known damage right after startup. Each damaged chunk has a marker on disk, so
+        // damage that was found before a restart is reported again.
         let _ = self.load_backup_times().await;
         let mut is_first = true;
         loop {

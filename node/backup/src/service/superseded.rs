@@ -136,14 +136,16 @@ impl BackupService {
         let is_old = now_ms.saturating_sub(oldest_ms) > every_ms.saturating_mul(keep as u64);
         let cluster = deps.configured.borrow().clone();
         let Some(cluster) = cluster.filter(|_| is_old && every_ms > 0) else { return Ok(None) };
-        // If this node mirrors its backups to an object store, only other backups that are in an
-        // object store can supersede them.
+        // A backup that is mirrored to an object store may only be superseded by backups that are
+        // also in an object store. So if this node mirrors its backups, it asks only for mirrored
+        // ones.
         let request = ListBackupTimes { only_mirrored: deps.config.backup.copy_to.is_some() };
         let mut requests = Vec::new();
         for node in cluster.nodes.keys().filter(|node| node.0 != deps.config.node) {
             requests.push(deps.peers.request(*node, &request, QUERY_TIMEOUT));
         }
-        // A set, because nodes that share a directory report the same backups.
+        // Collect the times in a set to remove duplicates. Nodes that share a backup directory
+        // report the same backups.
         let mut all: BTreeSet<u64> =
             join_all(requests).await.into_iter().flatten().flatten().collect();
         all.extend(self.list_times(&request).await?);
@@ -191,8 +193,8 @@ fn oldest_to_keep(times: &BTreeSet<u64>, keep: usize, min_gap_ms: u64, now_ms: u
 /// each. The caller must hold the lock.
 fn remove_before(repo: &BackupRepository, before_ms: u64) -> Result<(usize, usize), Error> {
     let backups = repo.prune_before(before_ms)?;
-    // Replaying the archive on top of a backup needs the last segment from before that backup,
-    // because this segment proves that the archive has no gap.
+    // Keep the last archive segment from before the oldest remaining backup. A restore that replays
+    // the archive on top of that backup needs the segment as proof that the archive has no gap.
     let segments = archive::list_segments(repo.root())?;
     let oldest_ms = repo.readable_manifests()?.first().map(|it| it.started_at_ms);
     let needed = oldest_ms.and_then(|at_ms| segments.iter().rfind(|it| it.at_ms <= at_ms));

@@ -26,8 +26,8 @@ use super::{DIGEST_VERSION, DigestSchedule};
 /// The leader chooses a new index if a replica has already passed the chosen one or does not reach
 /// it. The last attempt leaves such replicas out and compares the others.
 const ATTEMPTS_MAX: u32 = 4;
-/// How far ahead of the end of the log the leader chooses the index to compare at, measured in poll
-/// intervals at the current write rate.
+/// How far beyond the end of the log the leader places the index of a comparison. The unit is the
+/// number of entries that are written during one poll interval, at the current write rate.
 ///
 /// The margin lets the digest request reach the replicas before the entry at that index does.
 const LOOKAHEAD_INTERVALS: u64 = 2;
@@ -165,8 +165,11 @@ impl ComparisonTask {
         Some(after + (after - before.min(after)) * (LOOKAHEAD_INTERVALS << attempt))
     }
 
-    /// Polls every replica until it returns a digest or fails. Except on the last attempt, returns
-    /// as soon as a replica has missed the index.
+    /// Polls every replica until it returns a digest or fails.
+    ///
+    /// If a replica has already passed the requested index or does not reach it, the function
+    /// returns at once so that the caller can try another index. It does not do so on the last
+    /// attempt.
     async fn collect_digests(
         &self,
         group: &Group,
@@ -301,9 +304,9 @@ impl ComparisonTask {
 /// If the local replica has diverged, tells each new leader of its group that this replica should
 /// not lead. Never returns.
 ///
-/// A leader that has restarted does not know about the divergence. Without the report, it would
-/// keep transferring leadership back to this replica, and no node would lead the group long enough
-/// to compare the replicas.
+/// A leader that has restarted does not know about the divergence. Unless it is told, it keeps
+/// transferring leadership back to the diverged replica, which avoids leading. Then no node would
+/// lead the group long enough to compare the replicas.
 pub(super) async fn notify_new_leaders(
     digests: DigestService,
     raft: Raft,

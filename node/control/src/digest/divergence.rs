@@ -29,7 +29,8 @@ pub(crate) type ReplicaDigests = BTreeMap<NodeId, StateDigest>;
 
 /// Maximum number of differing slots to report.
 const REPORTED_SLOTS_MAX: usize = 8;
-/// The pseudo-slot of rows that belong to no slot: the outbox and the applied state.
+/// The slot number that stands for the rows that belong to no real slot: the outbox and the applied
+/// state.
 pub(super) const NO_SLOT: u16 = u16::MAX;
 
 /// A comparison in which a group's replicas had different states.

@@ -1,9 +1,9 @@
 //! Computes the digest of a group's state.
 //!
-//! Each slot has a summary of its rows, and the rows that belong to no slot share one more summary.
-//! The root digest is the SHA-256 of these summaries. The root digest shows whether two states
-//! differ, and the summaries show in which slots. The default storage engine keeps the summaries up
-//! to date; on other engines they are computed from the rows.
+//! The rows of each slot are condensed into a *summary*. The rows that belong to no slot share one
+//! more summary. The root digest is the SHA-256 of these summaries. The root digest shows whether
+//! two states differ, and the summaries show in which slots. The default storage engine keeps the
+//! summaries up to date; on other engines they are computed from the rows.
 
 use std::collections::BTreeMap;
 

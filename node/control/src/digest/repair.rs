@@ -1,8 +1,9 @@
 //! Repairs a diverged local replica from another replica while the node keeps running.
 //!
-//! A replica is repaired only if it is clearly the wrong one, and at most once a day. Every voter
-//! must have sent a digest, and all others must agree. All replicas must also run the same release, because two that share a new
-//! bug must not outvote a correct one. Other divergences are only reported.
+//! A replica is repaired at most once a day, and only if it is clearly the wrong one: every voter
+//! has sent a digest, and all replicas except this one agree. All replicas must also run the same
+//! release. Otherwise, two replicas whose release has a new bug could outvote a correct replica.
+//! Other divergences are only reported.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

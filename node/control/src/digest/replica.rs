@@ -1,8 +1,8 @@
 //! The replica's side of replica comparison.
 //!
-//! On request, it takes a view of a group's state at the given index, hashes it at low priority,
-//! and caches the result for as long as the leader keeps polling. It also records the divergences
-//! that leaders have reported.
+//! When the leader requests a digest, the replica takes a view of the group's state at the given
+//! index and hashes it at low priority. It caches the result for as long as the leader keeps
+//! polling. The replica also records the divergences that leaders have reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -141,7 +141,8 @@ impl DigestService {
         &self.0.schedule
     }
 
-    /// Returns the status of `request`. The first call queues the job.
+    /// Returns the status of the job that computes the digest for `request`. The first call for a
+    /// request queues that job.
     pub(super) fn poll_digest(&self, request: DigestQuery) -> DigestStatus {
         let mut jobs = self.0.jobs.lock();
         jobs.retain(|_, job| job.last_polled.elapsed() < JOB_IDLE_TIMEOUT);
@@ -353,8 +354,8 @@ impl DigestService {
         self.0.matching_comparisons.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns the number of matching comparisons, so that tests can check that comparisons ran at
-    /// all.
+    /// Returns the number of comparisons in which all digests matched. Tests use it to check that
+    /// any comparisons ran.
     pub fn match_count(&self) -> u64 {
         self.0.matching_comparisons.load(Ordering::Relaxed)
     }

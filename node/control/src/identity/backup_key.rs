@@ -76,10 +76,12 @@ pub fn effective_key(config: &Config, cluster: &ClusterConfig) -> Result<BackupK
         return Ok(key);
     }
     let Some(key) = &cluster.admission.backup_key else { return read(&path) };
-    // If the node key was moved out of the data directory, do not write a copy of the backup key
-    // into that directory. Someone who has the directory but not the node key could use the copy to
-    // read the backups in it. A node of a static cluster writes the copy anyway: such a cluster
-    // never runs `init`, which is how the operator normally gets the key.
+    // Decide whether to write a copy of the backup key. If the node key was moved out of the data
+    // directory, no copy may be written into that directory. Someone who has the directory but not
+    // the node key could use the copy to read the backups in it.
+    //
+    // A node of a static cluster writes the copy anyway. The operator normally gets the key from
+    // `init`, and a static cluster never runs that command.
     let wants_copy =
         is_named || config.is_static_cluster() || node_key::is_in_data_directory(config);
     if wants_copy && export(config, key)? {

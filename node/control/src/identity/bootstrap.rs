@@ -69,8 +69,8 @@ impl BootstrapState {
     }
 }
 
-/// The result of [`init_cluster`]. The join token and the claim are secrets that are stored nowhere
-/// else.
+/// The result of [`init_cluster`]. The fields `join_token` and `claim` are secrets that are stored
+/// nowhere else.
 #[derive(Debug)]
 pub struct NewCluster {
     /// The cluster's name.
@@ -201,8 +201,8 @@ fn check_uninitialized(config: &Config) -> Result<(), IdentityError> {
         .map_or(Ok(()), |leftover| Err(IdentityError::LeftoverData(leftover)))
 }
 
-/// Generates a secret for an operator to paste. The `sc1.` prefix keeps shells and argument parsers
-/// from mistaking it for an option.
+/// Generates a claim secret, which an operator will paste. The `sc1.` prefix keeps shells and
+/// argument parsers from mistaking the secret for a command-line option.
 pub fn generate_claim_secret(entropy: &dyn Entropy) -> String {
     let mut bytes = [0; 32];
     entropy.fill(&mut bytes);

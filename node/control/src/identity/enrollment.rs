@@ -68,9 +68,10 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<JoinOutcome, Ide
         Some(rejoin_token) => {
             rejoin::quarantine_old_data(data)?;
             match request_admission(config, &rejoin_token, &key).await {
-                // The cluster refused the stored rejoin token because it has expired, so fall back
-                // to the caller's token. If the caller still passes the token that the node first
-                // joined with, that token has probably expired too.
+                // The node has a stored token from an unfinished rejoin, but the cluster refused
+                // that token because it has expired. Fall back to `token`, which the caller passed.
+                // If `token` is still the one that the node first joined with, it has probably
+                // expired too.
                 Err(IdentityError::Refused(_)) => {
                     (token.clone(), request_admission(config, token, &key).await?)
                 }
@@ -92,8 +93,8 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<JoinOutcome, Ide
     };
     contents.persist(data)?;
     rejoin::remove_token(data);
-    // The key is now stored in the identity directory. If this temporary copy cannot be removed, it
-    // does no harm, so ignore the error.
+    // The key is now stored in the identity directory, so remove the temporary copy. A copy that is
+    // left behind does no harm, so ignore any error.
     let _ = std::fs::remove_file(data.join("joining.key"));
     Ok(JoinOutcome::Joined { node, cluster })
 }
@@ -108,8 +109,8 @@ fn load_or_generate_key(path: &Path) -> Result<NodeKey, IdentityError> {
     Ok(key)
 }
 
-/// Tries every address in the token until a node admits this one, refuses it, or [`JOIN_TIMEOUT`]
-/// passes.
+/// Sends the join request to each address in the token in turn. Stops when the cluster admits or
+/// refuses this node, or when [`JOIN_TIMEOUT`] has passed.
 async fn request_admission(
     config: &Config,
     token: &JoinToken,

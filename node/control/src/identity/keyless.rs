@@ -30,7 +30,7 @@ pub fn init_cluster(config: &Config, token: JoinToken) -> Result<(), IdentityErr
     write_private(&IdentityPaths::in_data_dir(&config.data).bootstrap, &text)
 }
 
-/// Returns the description of the node of `config` that goes into its join request.
+/// Returns the description that goes into a node's join request. `config` is that node's config.
 ///
 /// # Errors
 /// If the node has no address.

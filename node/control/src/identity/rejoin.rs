@@ -179,8 +179,8 @@ async fn request_replacement_token(
         // follows needs DNS anyway, so if DNS is down, it is better to fail now, before anything
         // has changed.
         fallbacks: Default::default(),
-        // Skip the incarnation check: a node whose disk was rolled back must also be able to
-        // request its replacement.
+        // Skip the incarnation check, which detects a disk that was rolled back. A node with such a
+        // disk must also be able to request its replacement.
         incarnation: None,
         heartbeat_interval: peer::Config::HEARTBEAT_INTERVAL,
         failure_timeout: peer::Config::FAILURE_TIMEOUT,

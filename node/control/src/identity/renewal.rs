@@ -197,8 +197,9 @@ impl CertificateRenewer {
 
     /// Returns whether this node must report its certificate status to the metadata group.
     ///
-    /// It must if the cluster has an outdated status for it. It also must if a CA rotation is no
-    /// longer waiting for any node, because the rotation only advances when a report arrives.
+    /// The node must report if the cluster config has an outdated status for it. It must also
+    /// report if a CA rotation is in progress and is no longer waiting for any node. A rotation
+    /// only advances when a report arrives, so it would otherwise be stuck.
     fn needs_report(&self, cluster: &ClusterConfig, status: &CertificateStatus) -> bool {
         let trust = &cluster.admission.trust;
         let stuck = trust.rotation.is_some() && cluster.rotation_waits_for().is_empty();

@@ -1,10 +1,12 @@
 //! Signs and verifies requests with the node's key file. The signature authorizes a local
 //! administrator who is not an operator.
 //!
-//! A process that can read the key file may do two things. It may open an operator claim, which
-//! recovers a cluster that has no operator left. It may also call the protected routes of the
-//! operations port. Every local process can reach that port, so these requests carry an HMAC keyed
-//! with the file. Neither the file nor the claim's secret is sent.
+//! A process that can read the key file may do two things. First, it may open an operator claim: a
+//! secret that makes the user who presents it an operator. This recovers a cluster that has no
+//! operator left. Second, it may call the protected routes of the operations port.
+//!
+//! Every local process can reach that port, so both kinds of request carry an HMAC whose key is the
+//! key file. Neither the file nor the claim's secret is sent.
 
 use std::fs;
 use std::path::PathBuf;
@@ -57,9 +59,11 @@ pub fn sign_claim(
     Ok((secret, NodeSignedClaim { claim, signature }))
 }
 
-/// Returns a bearer token for one route of the operations port of the node of `config`. It is valid
-/// for ten seconds and has the form `<expiry in Unix ms>.<HMAC with the node's key>` (decision
-/// 0049).
+/// Returns a bearer token for one route of a node's operations port. `config` is that node's
+/// config.
+///
+/// The token is valid for ten seconds and has the form
+/// `<expiry in Unix ms>.<HMAC with the node's key>` (decision 0049).
 ///
 /// # Errors
 /// As for [`sign_claim`].

@@ -55,8 +55,8 @@ fn write_private_replaces_a_file_atomically() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("disk.key");
     write_private(&path, "first").expect("writable");
-    // The old file must never be modified in place, because a crash during the write must leave it
-    // intact.
+    // Keep the old file open, to check that the next write does not modify it in place. A crash
+    // during the write must leave the old file intact.
     let mut old_file = fs::File::open(&path).expect("the file exists");
     write_private(&path, "second").expect("writable");
     let mut text = String::new();

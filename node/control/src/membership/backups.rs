@@ -68,9 +68,10 @@ impl MembershipController {
     /// Returns whether the reachable node `leaving` can be removed without the cluster losing its
     /// newest backup. If it cannot, starts a backup on this node.
     ///
-    /// `newest_before` is the start time of the newest backup that this node had when it learned
-    /// that the other node is leaving. Any backup that this node has taken since then is new
-    /// enough, even if the clocks of the two nodes disagree.
+    /// `newest_before` is the start time of this node's newest backup, as of the moment when this
+    /// node learned that `leaving` is leaving. Any backup that this node has taken since that
+    /// moment is new enough to replace those of `leaving`, even if the clocks of the two nodes
+    /// disagree.
     pub(super) async fn secure_backup(&self, leaving: NodeId, newest_before: Option<u64>) -> bool {
         let Some(theirs) = self.backup_state(leaving).await else { return false };
         let own = self.backups.state();

@@ -8,10 +8,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{MembershipController, RECONCILE_INTERVAL};
 
-/// How long the capacity must stay worse than the reported one before the change is reported.
-/// Compaction makes free space fluctuate.
+/// When this node's capacity gets worse, the node waits this long before it reports the change. The
+/// delay is needed because compaction makes the free space fluctuate.
 const WORSE_AFTER: Duration = Duration::from_secs(5);
-/// How long the capacity must stay better than the reported one before the change is reported.
+/// When this node's capacity gets better, the node waits this long before it reports the change.
 const BETTER_AFTER: Duration = Duration::from_secs(30);
 /// The free space that a node needs for new journal segments, in addition to its disk reserve and
 /// the space for arriving shards.

@@ -52,8 +52,8 @@ struct DecommissionProgress {
     /// The slot at which the asset scan resumes. In all earlier slots, the leaving node's assets
     /// have enough replicas on other nodes.
     next_slot: u16,
-    /// The start time of the newest backup that this leader had when the node first became ready
-    /// for removal. The outer `Option` is `None` until then.
+    /// The start time of this leader's newest backup, as of the moment when the leaving node first
+    /// became ready for removal. The outer `Option` is `None` until that moment.
     newest_backup_before: Option<Option<u64>>,
 }
 

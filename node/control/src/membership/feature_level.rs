@@ -24,8 +24,8 @@ pub(crate) const ROLLBACK_GRACE_PERIOD: Duration = Duration::from_secs(5 * 60);
 struct GraceTimer(Option<(FeatureLevel, Instant)>);
 
 impl GraceTimer {
-    /// Records the highest level that all nodes support (`common`). Returns that level once it has
-    /// been higher than `level` for the duration `grace`.
+    /// Updates the timer with `common`, the highest level that all nodes support. Returns `common`
+    /// once it has been higher than the cluster's current `level` for the duration `grace`.
     fn observe(
         &mut self,
         level: FeatureLevel,

@@ -49,9 +49,9 @@ impl MembershipController {
             return self.step_membership(group, &status, &target).await;
         }
         // Split only once the group's actual membership matches the target. The new group inherits
-        // the parent's actual membership, but the cluster config will list it with the parent's
-        // configured voters, so the two must be equal. For example, after a move was cancelled, the
-        // split waits until the move has been rolled back.
+        // the parent's actual voters, but the cluster config will list the new group with the
+        // parent's configured voters. These two sets must therefore be equal. For example, after a
+        // move was cancelled, the split waits until the move has been rolled back.
         if let Some(split) = self.pending_split(group, config) {
             return self.propose_split(group, &split).await;
         }

@@ -32,14 +32,15 @@ pub(super) async fn plan_split_between_backups<F: Future<Output = bool>>(
 }
 
 impl MembershipController {
-    /// Returns the group's requested split if the local replica still holds the slots to split off.
+    /// Returns the split that the cluster config requests for `group`, provided that the local
+    /// replica still holds the slots to split off.
     pub(super) fn pending_split(&self, group: &Group, config: &ClusterConfig) -> Option<Split> {
         let split = config.shards.get(&group.id())?.splitting.as_ref()?;
         self.owners.holds(group.id(), &split.slots).then(|| split.clone())
     }
 
-    /// Proposes the split to the group's log. A requested split is never withdrawn, so a stale
-    /// config is safe to act on.
+    /// Proposes the split to the group's log. The request may come from a stale copy of the cluster
+    /// config. That is safe, because a requested split is never withdrawn.
     pub(super) async fn propose_split(&self, group: &Group, split: &Split) -> Duration {
         let proposed = group.propose(proto::encode_split(split.to, &split.slots)).await;
         if let Err(error) = &proposed {
@@ -55,8 +56,8 @@ impl MembershipController {
         STEP_RETRY_INTERVAL
     }
 
-    /// Reports to the metadata group that a group created by a split is serving, if this node leads
-    /// it.
+    /// If this node leads `group`, which was created by a split, reports to the metadata group that
+    /// `group` is serving.
     pub(super) async fn finish_split(&self, group: &Group, status: &GroupStatus) -> Duration {
         let to = group.id();
         if status.is_leader

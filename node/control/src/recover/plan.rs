@@ -46,7 +46,7 @@ impl ShardCopy {
 pub struct ShardPlan {
     /// The shard's id.
     pub shard: u32,
-    /// The newest copies of its slots. There is more than one only after a split.
+    /// The newest copies of the shard's slots. There is more than one copy only after a split.
     pub copies: Vec<ShardCopy>,
     /// Whether every slot has a copy.
     pub is_complete: bool,

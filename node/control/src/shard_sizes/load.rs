@@ -1,5 +1,5 @@
-//! Samples the messages of each shard to find shards whose slots can be divided into two halves
-//! that are both under sustained load.
+//! Finds the shards that are busy enough to be split, by sampling their messages. A shard qualifies
+//! if its slots can be divided into two halves that are both under sustained load.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,10 +14,14 @@ use tokio::time::Instant;
 
 /// The period over which a rate is measured.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Load counts as sustained after this many busy windows in a row.
+/// Load counts as sustained after this many consecutive sampling windows in which the shard was
+/// busy.
 const BUSY_WINDOWS_MIN: u32 = 6;
-/// The number of samples per window when a shard's message rate is exactly the busy threshold. This
-/// many samples give the rate of each half to within about 10%.
+/// The number of samples that one sampling window collects if a shard's message rate is exactly the
+/// busy threshold.
+///
+/// This many samples are enough to estimate the message rate of each half of the shard to within
+/// about 10%.
 const SAMPLES_AT_THRESHOLD: u64 = 500;
 /// Maximum number of samples per window. Further samples are dropped, which understates the load.
 const SAMPLES_MAX: usize = 8192;
@@ -59,8 +63,8 @@ impl LoadSampler {
 impl ShardListener for LoadSampler {
     fn on_batch(&self, batch: &EventBatch<'_>) {
         for event in batch.events {
-            // Use the message's hash chain value to choose the samples: it looks random, but is the
-            // same in every run of a simulation.
+            // Decide by the message's hash chain value whether to sample the message. That value
+            // looks random, but is the same in every run of a simulation.
             if let ShardEvent::Message { message, .. } = event
                 && let [a, b, c, d, ..] = message.chain.0
                 && u64::from(u32::from_le_bytes([a, b, c, d])).is_multiple_of(self.stride())

@@ -9,8 +9,11 @@ use std::time::Duration;
 use cluster_config::{Halves, ShardSize};
 use tokio::time::Instant;
 
-/// The average rate at which a shard that is being written to is rescanned, however large it is.
-/// The interval between its scans is the shard's size divided by this rate.
+/// Determines how often a shard that is being written to is rescanned. The interval between its
+/// scans is the shard's size divided by this rate.
+///
+/// So the scans of any shard read this many bytes per second on average, however large the shard
+/// is.
 const RESCAN_BYTES_PER_SECOND: u64 = 64 << 10;
 /// Limits early scans, so that a shard just below the split threshold is not scanned continuously.
 ///
@@ -39,7 +42,8 @@ pub(super) struct SizeTracker {
     /// The size found by the last scan. Before the first scan, it is the size in the cluster
     /// config.
     base: ShardSize,
-    /// The value of the replica's growth counter that is already included in `base`.
+    /// The value of the replica's counter `growth_bytes` that `base` already accounts for. Only
+    /// growth beyond this value is added to the estimate.
     base_growth_bytes: i64,
     base_at: Instant,
     /// The applied index at the start of the last scan.
@@ -96,8 +100,9 @@ impl SizeTracker {
         now: Instant,
     ) {
         self.base = ShardSize { bytes: halves.total_bytes(), halves: Some(halves) };
-        // Writes are spread evenly over the slots, so the scan saw about half of the writes that
-        // happened while it ran.
+        // Count half of the growth during the scan as included in the result. Writes are spread
+        // evenly over the slots, so the scan saw about half of the writes that happened while it
+        // ran.
         self.base_growth_bytes = (during.start.growth_bytes + during.end.growth_bytes) / 2;
         self.base_at = now;
         self.scanned_index = Some(during.start.applied_index);
@@ -108,8 +113,8 @@ impl SizeTracker {
         self.retry_at = now + RETRY_DELAY;
     }
 
-    /// Returns the current size if it should be reported. It should if it differs enough from
-    /// `last`, or if the difference matters for a split.
+    /// Returns the current size if it should be reported, which is when it differs enough from
+    /// `last` or when the difference matters for a split.
     ///
     /// `last` is the size in the cluster config. That need not be the size that this node last
     /// reported, because a late report from the previous leader may have overwritten it.

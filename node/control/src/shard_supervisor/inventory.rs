@@ -1,18 +1,21 @@
 //! Decides which replicas start on this node and which rows belong to no replica, given the cluster
 //! config and what is on the disk.
 //!
-//! A replica with stored state always starts, with its stored slots. After a cancelled move, its
-//! group may need its vote although the cluster config does not list it.
+//! A replica with stored state always starts, with its stored slots. This holds even if the cluster
+//! config does not list the replica, because after a cancelled move its group may need its vote.
 //!
 //! A replica without state starts if its shard is placed on this node or its log has entries. It
-//! claims only the shard's current slots, because shards that were split off may already be on this
-//! node, or may belong on other nodes. The replica therefore cannot replay a log that contains a
-//! split, and starts from a snapshot instead. If another replica has any of its slots, for example
-//! a parent that has not applied the split yet, it waits until the other replica catches up or is
-//! removed.
+//! claims only the slots that the shard has now. The slots that were split off belong to other
+//! shards, which may already be on this node or may belong on other nodes. Without those slots, the
+//! replica cannot replay a log that contains a split, so it starts from a snapshot instead.
 //!
-//! The exception is a replica that has its whole log, and whose shard's initial slots are all free
-//! on this node. It claims the initial slots and replays the log, splits included.
+//! Another replica on this node may still have some of the claimed slots, for example a parent that
+//! has not applied the split yet. The new replica then waits until the other replica catches up or
+//! is removed.
+//!
+//! There is one exception to starting from a snapshot. If a replica has its whole log, and its
+//! shard's initial slots are all free on this node, it claims the initial slots and replays the
+//! log, splits included.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -98,10 +101,11 @@ impl Inventory {
         tables: &dyn Tables,
         raft: &Raft,
     ) -> Result<Self, FatalError> {
-        // Only active replicas change what is on the disk, and one of them may apply a split
-        // between these two reads. Read the active slots before the stored state, so that the new
-        // group cannot be missed: a split stores the new group's state before the parent gives up
-        // its slots.
+        // Read the active slots before the stored state, so that a group that is just being split
+        // off cannot be missed. Only active replicas change what is on the disk, and one of them
+        // may apply a split between the two reads. A split stores the new group's state before the
+        // parent gives up its slots. So the split-off slots appear in at least one of the two
+        // results.
         let active = owners.local_slots();
         let stored = read_stored(config, tables)?;
         Ok(Self { active, stored, logs: raft.log_summaries() })
@@ -126,8 +130,8 @@ impl Inventory {
     /// Returns the replicas without state that can start once the [`Self::unowned_ranges`] contain
     /// no rows.
     ///
-    /// If a parent and a group that is split off it would both claim the same slots, the parent
-    /// gets them.
+    /// If a parent shard and a group that was split off from it would both claim the same slots,
+    /// the parent gets those slots.
     pub(super) fn empty_starts(&self, config: &ClusterConfig, node: NodeId) -> Vec<StartPlan> {
         let mut taken = self.claimed_slots();
         let mut plans = Vec::new();
@@ -162,7 +166,8 @@ impl Inventory {
         plans
     }
 
-    /// Returns the key ranges that no replica owns or can come to own through a split.
+    /// Returns the key ranges that no replica owns, and that no replica can come to own through a
+    /// split.
     pub(super) fn unowned_ranges(&self, config: &ClusterConfig) -> Vec<KeyRange> {
         let mut claimed = self.claimed_slots();
         claimed.sort_by_key(|slots| slots.start);

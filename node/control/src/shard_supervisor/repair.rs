@@ -7,8 +7,9 @@
 //! 4. It writes an applied state at the repair's position, with itself as the only voter.
 //! ```
 //!
-//! Step 4 is the commit point: after a crash before it, all steps are repeated. The position is beyond
-//! every earlier entry of the group, so Raft replaces all other replicas with snapshots.
+//! Step 4 is the commit point: if the node crashes before that step, all steps are repeated. The
+//! repair's log position is beyond every earlier entry of the group. So no other replica can catch
+//! up from its own log, and Raft replaces the state of each with a snapshot.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

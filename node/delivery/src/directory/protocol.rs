@@ -16,11 +16,12 @@ pub(super) enum Activity {
 /// The nodes on which a user is connected.
 pub(super) type Location = Vec<(NodeId, Activity)>;
 
-/// Tells a peer what has changed since the previous update of a link. Each list is sorted by user.
+/// Tells a peer what has changed since the previous update that this node sent to it. Each list is
+/// sorted by user.
 ///
-/// The response is the link's generation as the peer knows it. The peer has applied the update only
-/// if that generation equals the one in the update. The response is `None` if the peer does not
-/// know the sender yet.
+/// The response is the generation of the link between the two nodes, as the peer knows it. The peer
+/// has applied the update only if that generation equals the one in the update. The response is
+/// `None` if the peer does not know the sender yet.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Update {
     /// The link's generation. It increases whenever either node discards the state that it received
@@ -29,14 +30,17 @@ pub(super) struct Update {
     /// The sequence number of this update within the generation, starting at 1. The receiver uses
     /// it to ignore a duplicate that arrives late.
     pub(super) number: u64,
-    /// Registrations for users whose home is the receiver. Each has the user's activity level on
-    /// the sending node, or `None` if their last session there has closed.
+    /// Registers users at the receiver, which is one of their homes (the nodes that hold a user's
+    /// shard).
+    ///
+    /// Each element has the user's activity level on the sending node, or `None` if their last
+    /// session there has closed.
     pub(super) sessions: Vec<(UserId, Option<Activity>)>,
-    /// Watches of users whose home is the receiver. Each says whether the sending node now watches
-    /// the user.
+    /// Starts or stops watching users at the receiver, which is one of their homes. Each flag says
+    /// whether the sending node now watches the user.
     pub(super) watches: Vec<(UserId, bool)>,
-    /// Presence changes of users whose home is the sender and whom the receiver watches. Each says
-    /// whether the user is online.
+    /// Reports presence changes to the receiver, which watches these users. The sender is one of
+    /// their homes. Each flag says whether the user is online.
     pub(super) changes: Vec<(UserId, bool)>,
 }
 

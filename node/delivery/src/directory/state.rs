@@ -1,5 +1,8 @@
-//! One node's directory state: what the node knows, and what it still has to send to other nodes.
-//! Does no I/O.
+//! Holds one node's part of the directory of connections: what the node knows, and what it still
+//! has to send to other nodes. Does no I/O.
+//!
+//! Each node has a *link* to every other node, over which it sends updates. A user's *homes* are
+//! the nodes that hold the user's shard. They keep track of where the user is connected.
 //!
 //! A link does not queue events. It keeps the set of users about whom the peer's knowledge is out
 //! of date, and an update carries their state at the time of sending. So a user who connects and
@@ -39,7 +42,8 @@ pub(super) struct Placement {
     pub(super) homes: Vec<(Range<u16>, Vec<NodeId>)>,
 }
 
-/// The users of one slot who are connected to this node or watched from it, and their homes.
+/// The state of one slot: which of its users are connected to this node or watched from this node,
+/// and which nodes are their homes.
 #[derive(Default)]
 struct SlotState {
     connected: BTreeMap<UserId, Activity>,
@@ -90,10 +94,11 @@ struct Link {
 struct Outgoing {
     sessions: BTreeSet<UserId>,
     watches: BTreeSet<UserId>,
-    /// Users whom the peer watches here, and whose presence may have changed.
+    /// The users whose presence may have changed, among those that the peer has asked this node to
+    /// watch.
     changes: BTreeSet<UserId>,
-    /// Watched users for whom this node knows of no session, but whom it cannot yet report as
-    /// offline because it has not been their home for long enough.
+    /// Watched users whose presence this node cannot report yet. It knows of no session of theirs,
+    /// but it has not been their home for long enough to be sure that they are offline.
     undecided: BTreeSet<UserId>,
     /// Whether to send an update even if it is empty.
     must_probe: bool,
@@ -151,7 +156,8 @@ pub(super) struct DirectoryState {
     links: BTreeMap<NodeId, Link>,
     /// The earliest time at which a handover ends.
     next_handover_end: Option<Instant>,
-    /// Presence changes of watched users that the watch lists have not taken yet.
+    /// Presence changes of watched users that have arrived here, until `take_changes` hands them to
+    /// the sessions' watch lists.
     received_changes: BTreeMap<UserId, bool>,
     changed: Arc<Notify>,
 }
@@ -244,7 +250,8 @@ impl DirectoryState {
         (homes.iter().copied().filter(may_answer).collect(), homes.len() / 2 + 1)
     }
 
-    /// Groups `users` by the home at which to locate them. Returns `None` without a placement.
+    /// Groups `users` by the home that this node should ask where they are connected. Returns
+    /// `None` if the placement of the shards is not known yet.
     pub(super) fn group_by_home(&self, users: &[UserId]) -> Option<BTreeMap<NodeId, Vec<UserId>>> {
         let mut by_home: BTreeMap<NodeId, Vec<UserId>> = BTreeMap::new();
         for user in users {
@@ -321,9 +328,9 @@ impl DirectoryState {
         for (node, link) in self.links.iter_mut().filter(|(node, _)| **node != self.node) {
             let is_alive = is_alive(*node);
             has_changed |= std::mem::replace(&mut link.is_alive, is_alive) != is_alive;
-            // Probe the peer if the link's state disagrees with the failure detector. If the peer
-            // is silent, the failing probes close the link. If it is back, its answer reopens the
-            // link.
+            // Probe the peer if the link is open but the failure detector considers the peer dead,
+            // or the other way round. If the peer is silent, the probes fail, and that closes the
+            // link. If the peer is back, its answer reopens the link.
             if link.is_open != is_alive {
                 link.probe();
             }
@@ -414,10 +421,10 @@ impl DirectoryState {
         self.choose_homes();
     }
 
-    /// Closes the link to a node that does not answer. Returns whether the link was open.
+    /// Closes the link to `node`, which does not answer. Returns whether the link was open.
     ///
-    /// From now on, the users connected to that node count as offline. So do watched users for whom
-    /// that node was the only home that this node could use.
+    /// From now on, the users who are connected to `node` count as offline. A watched user also
+    /// counts as offline if `node` was the only one of their homes that this node could use.
     pub(super) fn close(&mut self, node: NodeId) -> bool {
         let Some(link) = self.links.get(&node).filter(|link| link.is_open) else { return false };
         self.start_generation(node, link.generation.saturating_add(1));

@@ -1,8 +1,8 @@
-//! The fallback for the directory below feature level 3, when nodes of version 0.2 may still be
-//! running.
+//! Replaces the directory of connections while the cluster is below feature level 3, when nodes of
+//! version 0.2 may still be running.
 //!
-//! Presence queries and signals go to every node. Delete this module once an upgrade from 0.2 is no
-//! longer supported.
+//! Presence queries and signals (typing indicators and partial messages) go to every node. Delete
+//! this module once an upgrade from 0.2 is no longer supported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;

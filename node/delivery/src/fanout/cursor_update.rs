@@ -1,10 +1,12 @@
 //! Describes an advance of one member's delivered and read cursors, and decides which sessions must
 //! be told about it.
 //!
-//! Every member acknowledges every message. If each update went to all members, a message to a
-//! thousand members would cost a million hints, of which only a thousand change a status. Invariant
-//! D18: a session gets an update if and only if the update may change what the session sends to its
-//! client.
+//! Every member acknowledges every message. In a group of a thousand members, one message thus
+//! causes a thousand updates. Sending each update to all members would take a million hints, and
+//! only a thousand of those would change a message's delivery status.
+//!
+//! Invariant D18: a session gets an update if and only if the update may change what the session
+//! sends to its client.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,10 +27,10 @@ pub struct CursorUpdate {
     pub conversation: ConversationId,
     /// Whose cursor it is.
     pub user: UserId,
-    /// The delivered cursor of the user's most advanced device, before and after. Never below the
-    /// seq at which the user joined.
+    /// The old and the new delivered cursor of the user's most advanced device. Neither is below
+    /// the seq at which the user joined.
     pub delivered: (Seq, Seq),
-    /// The user's read cursor, before and after. Never below the seq at which the user joined.
+    /// The user's old and new read cursor. Neither is below the seq at which the user joined.
     pub read: (Seq, Seq),
     /// The device whose read cursor advanced, and its new position. The user's other devices are
     /// told about this.
@@ -69,10 +71,11 @@ impl CursorUpdate {
         })
     }
 
-    /// Returns the messages whose delivery status, as seen by another member `user`, has changed.
+    /// Returns the messages whose delivery status has changed from the point of view of `user`, who
+    /// is not the member whose cursor moved.
     ///
-    /// In a large group, or if the update is for a member who left, these are only the messages
-    /// that all members have now reached.
+    /// In a large group, or if the member whose cursor moved has left, the result has only the
+    /// messages that all members have now received or read.
     pub fn affected_ranges(&self, user: &UserId) -> SeqRanges {
         let reached =
             |to: Seq, watermark: Seq| if self.reports_counts() { to } else { to.min(watermark) };
@@ -85,7 +88,8 @@ impl CursorUpdate {
     /// Returns whether a session of `user` needs this update.
     ///
     /// `wants_counts` is `true` if the session tells its client how many members have received or
-    /// read a message. It is `false` if the session only tells whether all members have.
+    /// read a message. It is `false` if the session only reports whether all members have received
+    /// or read it.
     pub(crate) fn is_relevant_to(&self, user: &UserId, wants_counts: bool) -> bool {
         if *user == self.user {
             return self.read_on.is_some();
@@ -106,10 +110,11 @@ impl CursorUpdate {
         self.members <= COUNTED_MEMBERS_MAX && !self.has_left
     }
 
-    /// Returns whether this update raised a watermark to its current value, `delivered` or `read`.
+    /// Returns whether this update raised a watermark, which is the seq up to which all members
+    /// have received or read the conversation. `delivered` and `read` are the current watermarks.
     ///
-    /// The old watermarks are not needed for that, because neither of them can have been above this
-    /// user's old cursor.
+    /// The old watermarks are not needed to decide this, because neither of them can have been
+    /// above the old cursor of `self.user`.
     fn raises_watermark(&self, delivered: Seq, read: Seq) -> bool {
         let passes = |(from, to): (Seq, Seq), watermark: Seq| from < to.min(watermark);
         passes(self.delivered, delivered) || passes(self.read, read)

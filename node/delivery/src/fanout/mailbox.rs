@@ -61,8 +61,8 @@ struct QueueState {
     lagging_slots: Vec<Range<u16>>,
     /// Why the session was ended, if it was.
     ended: Option<ProblemCode>,
-    /// Whether a lag was recorded or `ended` was set since the last receive. Like a queued hint,
-    /// this wakes the session.
+    /// Whether a dropped hint was recorded, slots were marked as lagging, or `ended` was set since
+    /// the last call of `receive`. Like a queued hint, this flag wakes the session.
     is_signalled: bool,
     /// The session has already processed this conversation's messages up to this seq, so hints for
     /// them are not queued.
@@ -133,9 +133,9 @@ impl HintQueue {
     /// Signals that the device's session was ended.
     pub(super) fn end(&self, reason: ProblemCode) {
         self.update_and_wake(|state| {
-            // A suspension must not overwrite another reason for ending the session. The suspension
-            // may have been lifted by the time the session handles it, and the other reason would
-            // then be lost.
+            // A suspension must not overwrite another reason for ending the session. If the
+            // suspension is lifted before the session handles it, the suspension is cleared, and
+            // the other reason would be lost with it.
             if reason != ProblemCode::Suspended || state.ended.is_none() {
                 state.ended = Some(reason);
             }

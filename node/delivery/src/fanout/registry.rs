@@ -1,7 +1,7 @@
-//! The registry of sessions connected to this node: maps each user to the mailboxes of their
-//! sessions, and each channel to those of its [subscribers](super::channels).
+//! The registry of the sessions that are connected to this node. It maps each user to the mailboxes
+//! of their sessions, and each channel to the mailboxes of its [subscribers](super::channels).
 //!
-//! The map of users is partitioned, with one lock per partition, so that groups can publish
+//! The map of users is partitioned, with one lock per partition, so that Raft groups can publish
 //! concurrently. A lock is held only for a lookup and a few non-blocking sends.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -31,7 +31,8 @@ const PARTITIONS: usize = 64;
 pub struct MailboxConfig {
     /// Maximum number of hints queued for one session.
     pub hints_max: usize,
-    /// For simulations: drops every n-th hint, even though the mailbox accepts later ones.
+    /// For simulations: drops every n-th hint, which leaves gaps between the hints that a session
+    /// receives.
     ///
     /// In production, such gaps occur when a session drains a full mailbox while Raft groups are
     /// posting to it. Simulations have no such concurrency, so they use this setting instead.
@@ -252,8 +253,9 @@ impl SessionRegistry {
 
     /// Makes every session recheck its conversations in `slots`.
     ///
-    /// The removal of a member may have been missed, so the subscriptions to channels in these
-    /// slots are ended too. They are ended first, before any session can react and subscribe again.
+    /// Also ends the subscriptions to channels in these slots, because this node may have missed
+    /// the removal of a member. The subscriptions are ended first, before any session can react and
+    /// subscribe again.
     pub(super) fn mark_slots_lagging(&self, slots: &Range<u16>) {
         self.0.channels.lock().remove_slots(slots);
         for partition in &self.0.partitions {
@@ -335,8 +337,8 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
-    /// Returns a function that sets whether the client is silent. A silent session receives hints
-    /// but does not count for presence.
+    /// Returns a function that sets whether the session is silent, which means that its client has
+    /// stopped responding. A silent session receives hints but does not count for presence.
     pub fn silence_setter(&self) -> impl Fn(bool) + use<> {
         let queue = Arc::clone(&self.queue);
         let registry = self.registry.clone();
@@ -358,8 +360,8 @@ impl Mailbox {
         self.registry.record_activity_change(&self.queue.user);
     }
 
-    /// Subscribes to the messages and changes of a channel. The caller must then read whether the
-    /// user is a member, before it delivers any of them.
+    /// Subscribes to the messages and changes of a channel. After this call, and before it delivers
+    /// anything from the channel, the caller must read whether the user is a member.
     pub fn subscribe(&self, channel: ConversationId) {
         self.registry.0.channels.lock().insert(channel, &self.queue);
     }
@@ -387,7 +389,8 @@ impl Mailbox {
     }
 
     /// Suppresses the cursor updates that only change how many members have received or read a
-    /// message. Use it for a session that tells its client only whether all members have.
+    /// message. Use it for a session that only reports whether all members have received or read a
+    /// message.
     pub fn skip_receipt_counts(&self) {
         self.queue.skip_receipt_counts();
     }
@@ -408,8 +411,8 @@ impl Mailbox {
         self.queue.take_lagging_slots()
     }
 
-    /// Clears the record that the session was ended by a sign-out or a suspension, because either
-    /// may have been undone since it was posted.
+    /// Clears the record that the session was ended by a sign-out or a suspension. The sign-out or
+    /// suspension may have been undone since it was recorded.
     ///
     /// The caller must then read from the shard whether the session is active.
     pub fn clear_session_end(&self) {

@@ -33,8 +33,8 @@ use lists::WatchLists;
 
 /// Maximum number of users on one watch list. It is more than a screen shows.
 pub const WATCHED_MAX: usize = 500;
-/// Maximum number of users that are recorded individually as having changed contacts. If more users
-/// are waiting for a contact check, all watch lists are checked again.
+/// Maximum number of users that are recorded individually because their contacts have changed. If
+/// the contacts of more users change before they are checked, all watch lists are checked again.
 const CHANGED_USERS_MAX: usize = 4096;
 
 /// An update about a watched user.

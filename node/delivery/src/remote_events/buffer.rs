@@ -1,9 +1,9 @@
-//! Keeps the recent events of this node's replicas for gateways to poll, in one ring buffer per
-//! shard.
+//! Keeps the recent events of this node's replicas, in one ring buffer per shard. Gateways (the
+//! nodes that clients are connected to) poll these events for the shards that they do not serve.
 //!
-//! Each event is stored with the index of its log entry. A batch would not identify a position,
-//! because replicas apply the same entries in different batches. Nothing is stored while every node
-//! serves every shard and no gateway polls.
+//! Each event is stored with the index of its log entry. The batch in which an event was applied
+//! could not identify its position, because replicas group the same entries into different batches.
+//! Nothing is stored while every node serves every shard and no gateway polls.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -24,11 +24,12 @@ use super::protocol::estimated_bytes;
 /// slots, but at least [`SHARD_BYTES_MIN`].
 pub(super) const BYTES_MAX: usize = 64 << 20;
 const SHARD_BYTES_MIN: usize = 1 << 20;
-/// Events that are older than this are not returned. It is long enough for a gateway to notice that
-/// its source has failed and to switch to another one.
+/// Events that are older than this are not returned. This leaves a gateway enough time to notice
+/// that the node it polls has failed, and to switch to another node.
 pub(super) const AGE_MAX: Duration = Duration::from_secs(30);
 
-/// The events of one batch that concern sessions, each with its log index.
+/// The events that one batch of applied log entries produced, each with its log index. Only events
+/// that concern sessions are kept.
 pub(super) struct StoredBatch {
     pub(super) events: Vec<(u64, ShardEvent)>,
     last_index: u64,
@@ -78,8 +79,8 @@ pub struct EventBuffer(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     rings: RwLock<BTreeMap<GroupId, Mutex<Ring>>>,
-    /// Whether there is a node that does not serve every shard. Such a node may choose this node as
-    /// a source.
+    /// Whether there is a node that does not serve every shard. Such a node may choose to poll this
+    /// node for events.
     is_needed: AtomicBool,
     published: watch::Sender<()>,
     /// Replaces `AGE_MAX` as the time for which events are kept. The simulator shortens it to

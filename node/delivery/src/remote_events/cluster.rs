@@ -51,7 +51,8 @@ pub trait Topology: Send + Sync + 'static {
     fn poll(&self, node: NodeId, poll: Poll, timeout: Duration) -> PollFuture;
 }
 
-/// The [`Topology`] of a running node. A shard's events and its queries have the same source.
+/// The [`Topology`] of a running node. For a remote shard, the node polls events from the same
+/// replica to which it sends its queries.
 pub struct ClusterTopology {
     /// This node.
     pub node: NodeId,
@@ -104,9 +105,9 @@ impl Topology for ClusterTopology {
 
     fn source(&self, group: GroupId) -> Option<NodeId> {
         let candidates = self.remote.candidates(group);
-        // A replica that has stopped applying entries looks the same in its poll responses as an
-        // idle shard. Use the nodes' reports about their replicas to detect and replace such a
-        // source.
+        // Replace the polled replica if it has stopped applying entries. Its poll responses do not
+        // show that, because they look like those of an idle shard. So use the reports that the
+        // nodes send about their replicas.
         let replacement = self.reports.replacement(group, &candidates);
         let replacement = replacement.filter(|_| !planted::bug(planted::Bug::StalledSourceKept));
         if let Some(node) = replacement {

@@ -1,10 +1,11 @@
-//! The gateway's side of the remote event stream: one task that keeps one poll in flight to each
-//! source.
+//! The gateway's side of the remote event stream. One task keeps one poll in flight to each
+//! *source*, which is a node that supplies the events of shards that this node does not serve.
 //!
 //! A source selects events for the users that it knows about, and learns of new users only with the
 //! next poll. Suppose that Ben connects while a poll is in flight, and that the response covers the
-//! log up to index 20. The response lacks Ben's events. The checkpoint therefore must not advance
-//! past any event that his session has not already read from the shard.
+//! log up to index 20. The response lacks Ben's events. The *checkpoint*, the log index after which
+//! the next poll asks for events, therefore must not advance past any event that his session has
+//! not already read from the shard.
 //!
 //! Every query from this node sees a shard's state at least at the [minimum
 //! index](Topology::min_index). If that index was 15 when the poll was sent, Ben's session has read
@@ -53,9 +54,11 @@ pub struct RemoteEventPoller {
     pub feed: RemoteEvents,
     /// Finds and polls the replicas.
     pub topology: Arc<dyn Topology>,
-    /// This node's own buffer. The poller enables it while some node lacks a shard.
+    /// This node's own buffer, from which other nodes poll events. The poller enables the buffer
+    /// while any node does not serve every shard.
     pub buffer: EventBuffer,
-    /// Receives the events, and is told of gaps, where events may have been missed.
+    /// Receives the events. It is also told of each gap, which is a stretch of a shard's log whose
+    /// events may have been missed.
     pub sink: Arc<dyn ShardListener>,
     /// The sessions on this node.
     pub sessions: SessionRegistry,
@@ -73,8 +76,8 @@ struct Subscription {
     /// source.
     uses_0_2_protocol: bool,
     unsent_users: UserChanges,
-    /// The changes to the user set that were sent since the last answered poll. They are repeated
-    /// in every poll until one is answered.
+    /// The connects and disconnects of users that were sent to the source since the last answered
+    /// poll. They are repeated in every poll until a poll is answered.
     unconfirmed_changes: BTreeMap<UserId, bool>,
     /// Whether the source has been sent all users who were connected when the subscription began.
     has_initial_users: bool,
@@ -85,9 +88,10 @@ struct Subscription {
     delayed_waiters: Vec<Waiter>,
     /// Whether the source must answer the next poll at once, without waiting for events.
     ///
-    /// This is set when a long poll is abandoned. Only long polls can be abandoned, so the
-    /// replacement poll is sure to run to its end. Otherwise a stream of new connections could keep
-    /// every poll from completing.
+    /// A new connection makes the gateway abandon a long poll, and that sets this flag. The
+    /// replacement poll is then not a long poll, so it cannot be abandoned and is sure to run to
+    /// its end. Without the flag, a stream of new connections could keep every poll from
+    /// completing.
     is_urgent: bool,
     in_flight: Option<PendingPoll>,
 }
@@ -96,7 +100,7 @@ struct PendingPoll {
     response: PollFuture,
     may_wait: bool,
     changes_users: bool,
-    /// Whether all changes of the user set fit in the poll.
+    /// Whether the poll had space for all users who had connected or disconnected.
     has_all_users: bool,
     /// The minimum index of each shard, read before the poll's user changes were collected.
     min_indexes: BTreeMap<GroupId, u64>,
@@ -149,10 +153,10 @@ impl RemoteEventPoller {
     /// became local, the gap is reported at once. For a shard that became remote, it is reported
     /// when the first response arrives.
     fn update_origins(&self) -> Vec<GroupId> {
-        // Take the lock before reading the placement, for two reasons. First, a split could
-        // otherwise be applied after the read, and the stale placement would undo the origin that
-        // the split has recorded. Second, no resume token may be issued after an origin has changed
-        // but before its gap is reported.
+        // Take the lock before reading the placement, for two reasons. First, without the lock a
+        // split could be applied after the read. The stale placement would then overwrite the
+        // origin that the split has recorded. Second, the lock ensures that no resume token is
+        // issued between the change of an origin and the report of the resulting gap.
         let mut origins = self.feed.0.origins.write();
         let placement = self.topology.placement();
         self.buffer.set_needed(placement.is_partial);
@@ -343,8 +347,9 @@ impl RemoteEventPoller {
             metrics::counter!("synod_remote_events_total").increment(events.len() as u64);
             events.into_iter().for_each(|event| event.post(&*self.sink, &self.sessions));
         } else {
-            // This is a gap or the first response. Sessions will now reload the shard's state at
-            // the minimum index or later, so the checkpoint can skip the events before that index.
+            // The response has no events, because it reports a gap or is the first response. The
+            // sessions will now reload the shard's state, and will see it at the minimum index or
+            // later. So the checkpoint can skip ahead to that index.
             index = self.topology.min_index(group);
             metrics::counter!("synod_remote_event_gaps_total")
                 .increment(u64::from(after.is_some()));

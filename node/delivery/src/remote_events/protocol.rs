@@ -11,7 +11,8 @@ use shard::state::{Audience, ShardEvent, ShardListener};
 
 use crate::fanout::{CursorUpdate, Hint, SessionRegistry};
 
-/// Approximate memory of an event without its content, and of one user id in it.
+/// `EVENT_BYTES` is the approximate memory of an event without its content. `USER_BYTES` is that of
+/// one user id in an event.
 const EVENT_BYTES: usize = 384;
 const USER_BYTES: usize = 64;
 
@@ -80,7 +81,8 @@ pub(super) struct Progress {
     pub(super) slots: Range<u16>,
     /// The new checkpoint.
     pub(super) index: u64,
-    /// `None` for a gap: the source does not have all events since the old checkpoint.
+    /// The events since the old checkpoint. `None` reports a gap: the source does not have all of
+    /// those events.
     pub(super) events: Option<Vec<RemoteEvent>>,
     /// The log index of each event. A source of version 0.2 sends none.
     #[serde(default)]
@@ -118,9 +120,10 @@ impl RemoteEvent {
     /// Converts `event` for a gateway whose connected users are `users`. Returns `None` if that
     /// gateway does not need the event.
     ///
-    /// Every gateway with users gets all changes of membership and visibility, because they
-    /// determine whose presence its users may watch. It also gets the messages, changes and
-    /// deletion of every channel, so subscribing to a channel needs no request to the source.
+    /// A gateway that has any users gets all changes of membership and visibility, because these
+    /// determine whose presence its users may watch. It also gets the events of every channel:
+    /// messages, changes such as edits, and the channel's deletion. A session can therefore
+    /// subscribe to a channel without a request to the source.
     pub(super) fn select(event: &ShardEvent, users: &BTreeSet<UserId>) -> Option<Self> {
         match event {
             _ if users.is_empty() => None,

@@ -1,5 +1,7 @@
-//! The source's side of the remote event stream: answers the polls of gateways. Each gateway's
-//! events are selected here, so that this work stays off the Raft threads.
+//! Answers the polls of gateways, which ask this node (their *source*) for the events of shards
+//! that they do not serve.
+//!
+//! Each gateway's events are selected here, so that this work stays off the Raft threads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,8 +23,8 @@ pub(super) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// A waiting poll is also answered once the source has scanned this many events for it, even if
 /// none concerns the gateway.
 ///
-/// Otherwise a busy shard's buffer could drop the events after the gateway's checkpoint before the
-/// checkpoint has advanced.
+/// The answer advances the gateway's checkpoint, the log index after which it asks for events. If
+/// the checkpoint fell too far behind, a busy shard's buffer could drop the events that follow it.
 const SCANNED_EVENTS_MAX: usize = 512;
 /// The target size of a response. The log entry with which the response reaches this size is the
 /// last one included.
@@ -106,7 +108,8 @@ impl RemoteEventSource {
         }
     }
 
-    /// Returns the user set of a gateway, and forgets those of gateways that have stopped polling.
+    /// Returns the set of users who are connected to the gateway `from`. Also forgets the sets of
+    /// gateways that have stopped polling.
     fn find_subscriber(&self, from: NodeId, poll: &Poll) -> Option<Arc<Mutex<Subscriber>>> {
         let mut subscribers = self.subscribers.lock();
         let now = Instant::now();
@@ -123,7 +126,8 @@ impl RemoteEventSource {
             };
             subscribers.insert(from, Arc::new(Mutex::new(subscriber)));
         }
-        // A subscriber whose lock is held is being polled right now, so keep it.
+        // Forget the gateways that have stopped polling. If a subscriber's lock is held, one of its
+        // polls is being handled right now, so keep it.
         subscribers.retain(|_, it| it.try_lock().is_none_or(|it| now <= it.polled_at + AGE_MAX));
         subscribers.get(&from).cloned()
     }

@@ -64,12 +64,12 @@ struct HistoryEntry {
 pub(super) struct CursorHistory(Vec<HistoryEntry>);
 
 impl CursorHistory {
-    /// Records an advance in the batch that covers the log indexes `first_index` to `last_index`.
-    /// Batches must be recorded in log order.
+    /// Records a cursor advance that was applied in the batch of log entries from `first_index` to
+    /// `last_index`. Batches must be recorded in log order.
     ///
-    /// Replicas group entries into batches differently, so a query may use an index from another
-    /// replica that lies inside this batch. The advance then counts as both before and after that
-    /// index.
+    /// Replicas group log entries into batches differently. So a query may use an index from
+    /// another replica that lies inside this batch. It is then unknown whether the advance came
+    /// before or after that index, and it counts as both.
     pub(super) fn record(&mut self, first_index: u64, last_index: u64, advance: &CursorAdvance) {
         if self.0.len() == ENTRIES_MAX {
             self.merge_closest_pair(last_index);
@@ -83,11 +83,11 @@ impl CursorHistory {
         });
     }
 
-    /// Merges two adjacent entries to make space.
+    /// Merges two adjacent entries of the history to make space.
     ///
     /// A device that disconnected between the two entries then receives the updates of both, as if
-    /// it had been offline for longer than it was. This function picks the pair for which the ratio
-    /// of the apparent to the real offline time is smallest.
+    /// it had been offline for longer than it was. To keep this error small, the function picks the
+    /// pair with the smallest ratio of apparent to real offline time.
     fn merge_closest_pair(&mut self, now: u64) {
         let age = |index: u64| now - index + 1;
         let age_ratio = |at: &usize| {

@@ -1,10 +1,11 @@
-//! Tracks recently changed conversations and the log index of each change, per shard.
+//! Tracks which conversations have changed recently, and at which log index, per shard. A
+//! reconnecting device then needs to check only those conversations.
 //!
 //! A conversation also counts as changed for a user when its entry in that user's conversation list
-//! changes. Such a change is *private*, and so is a read that is hidden from the other members. A
-//! private change counts only for its own user. If it counted for the others, their resumed
-//! connections would be sent the conversation's status, which would reveal that somebody has read
-//! it.
+//! changes. Such a change is *private*: it counts only for that user. Reading messages is a private
+//! change too, if the reading is hidden from the other members. If it counted for them, their
+//! resumed connections would be sent the conversation's status, which would reveal that somebody
+//! has read it.
 //!
 //! Recent cursor movements are tracked as well. The Raft threads record a batch's changes here
 //! after they have published its events, and never wait while doing so.
@@ -86,8 +87,9 @@ struct ShardChanges {
 }
 
 impl ShardChanges {
-    /// Returns the index that `indexes` has for `group`, which is this shard. Returns `None` if it
-    /// has none, or if some changes after that index are no longer tracked.
+    /// Returns this shard's log index from `indexes`. `group` is this shard's id. Returns `None` if
+    /// `indexes` has no index for the shard, or if some changes after that index are no longer
+    /// tracked.
     fn tracked_index(&self, group: u32, indexes: &AppliedIndexes) -> Option<u64> {
         indexes.get(&group).copied().filter(|index| *index >= self.tracked_after)
     }
@@ -106,8 +108,9 @@ impl ShardChanges {
 #[derive(Clone, Default)]
 pub struct RecentChanges {
     shards: Arc<Mutex<BTreeMap<u32, Arc<Mutex<ShardChanges>>>>>,
-    /// Cursor advances from the batches that are being published. They wait here because a batch's
-    /// log index is only reported after its events.
+    /// Cursor advances from the batches that are being published. An advance is recorded with its
+    /// batch's log index. That index is reported only after the batch's events, so the advances
+    /// wait here.
     pending_advances: Arc<Mutex<Vec<CursorAdvance>>>,
 }
 
@@ -131,8 +134,9 @@ impl RecentChanges {
             .is_some_and(|shard| shard.lock().tracked_index(group.0, indexes).is_some())
     }
 
-    /// Returns whether, after `indexes`, `group` has changed conversation `id` in a way that counts
-    /// for `user`, or has changed its entry in that user's list.
+    /// Returns whether `group` has changed conversation `id` since `indexes`, in a way that counts
+    /// for `user`. A change of the conversation's entry in that user's conversation list counts
+    /// too.
     ///
     /// Returns `None` if the group's changes are not tracked that far back.
     pub fn has_changed(
@@ -162,8 +166,9 @@ impl RecentChanges {
         until: &AppliedIndexes,
     ) -> SeqRanges {
         let Some(shard) = self.shard(group) else { return SeqRanges::default() };
-        // Advances after `until` are normally left to the session's hints. If `until` has no index
-        // for this group, no hint can be relied on, so include all later advances.
+        // The session normally learns of advances after `until` from its hints (live
+        // notifications), so they are left out here. If `until` has no index for this group, the
+        // hints cannot be relied on, so include all later advances.
         let since = since.get(&group.0).copied().unwrap_or_default();
         let until = until.get(&group.0).copied().unwrap_or(u64::MAX);
         let shard = shard.lock();
@@ -193,8 +198,8 @@ impl RecentChanges {
         };
         let mut shards = self.shards.lock();
         shards.remove(&group.0);
-        // If another shard has the new shard's slots, it is the parent: only a split starts a shard
-        // in another shard's slots.
+        // Find the new shard's parent, if it has one. A shard that still has the new shard's slots
+        // must be the parent, because only a split starts a shard within another shard's slots.
         for parent in shards.values() {
             let mut parent = parent.lock();
             if parent.slots.contains(&shard.slots.start) {

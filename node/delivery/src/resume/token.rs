@@ -56,11 +56,11 @@ pub struct ResumeToken {
     /// Whether the user was in any channel. The next connection must subscribe to those even if
     /// they have not changed.
     pub has_channels: bool,
-    /// Whether the connection may have been sent only the heads of some conversations instead of
-    /// their messages.
+    /// Whether the connection may have been sent only the head (the latest seq) of some
+    /// conversations instead of their messages.
     ///
     /// Those conversations are not listed in `unacked`, although the device lacks their messages.
-    /// So only a connection that also accepts heads can use the token.
+    /// So the token can be used only by a connection that also accepts heads in place of messages.
     pub has_heads: bool,
 }
 

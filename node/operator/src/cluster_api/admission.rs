@@ -1,5 +1,6 @@
 //! Admin endpoints that admit new nodes and operators. A node joins with a join token, and an
-//! operator registers with a claim. Existing operators create both kinds of secret.
+//! operator registers with a claim (a single-use secret). Existing operators create both kinds of
+//! secret.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,10 +107,12 @@ pub(super) async fn join(
 
 /// Returns whether the node with this key was admitted but has not reported ready yet.
 ///
-/// Such a node may repeat its join request without a valid token. The first request may have
-/// consumed its single-use token, and the response may then have been lost. The exception ends once
-/// the node is ready: the node then presents its public key on every connection, so knowing that
-/// key proves nothing.
+/// Such a node may repeat its join request without a valid token, and is then recognized by its
+/// public key. This is needed because the first request may have consumed the single-use token, and
+/// the response may then have been lost.
+///
+/// A node that is ready may no longer do this. It presents its public key on every connection, so
+/// knowing that key proves nothing.
 fn is_joining(config: &ClusterConfig, identity: Fingerprint) -> bool {
     let node = config.node_by_identity(identity).and_then(|node| config.nodes.get(&node));
     node.is_some_and(|node| node.state == NodeState::Joining)
@@ -307,7 +310,7 @@ pub(super) async fn create_claim(
 
 /// List the claims and join tokens
 ///
-/// Lists those that can still be used, without their secrets.
+/// Lists the claims and join tokens that can still be used, without their secrets.
 #[utoipa::path(
     get, path = "/v1/cluster/admission-secrets",
     operation_id = "listAdmissionSecrets",

@@ -132,9 +132,10 @@ pub(super) async fn renew(
 /// Generates a new CA, which replaces the current one in stages.
 ///
 /// With `dryRun`, only reports whether that is possible and which nodes would get new certificates.
-/// With `generation`, only that generation is replaced, which makes the request idempotent.
-/// Otherwise a retry after a lost response would start a second rotation and lock out clients that
-/// trust only the original CA.
+///
+/// With `generation`, the CA is replaced only if it is of that generation, which makes the request
+/// idempotent. Without `generation`, a retry after a lost response would start a second rotation
+/// and lock out clients that trust only the original CA.
 #[utoipa::path(
     post, path = "/v1/cluster/authority",
     operation_id = "rotateCa",

@@ -141,8 +141,8 @@ async fn resolve_letter(
     let command = UserCommand::Push { push: letter.push, command: command(letter.number) };
     let proposed = api.propose_to_user(&user, &command).await?;
     match proposed.outcome {
-        // The proposal was retried. The letter existed before the first attempt and is gone now, so
-        // that attempt succeeded and only its response was lost.
+        // The proposal was sent more than once. The dead letter existed before the first attempt
+        // and is gone now. So the first attempt succeeded, and only its response was lost.
         Outcome::Refused(Refusal::NoSuchRegistration) if proposed.retried => Ok(()),
         Outcome::Refused(Refusal::NoSuchRegistration) => Err(not_found()),
         Outcome::Refused(Refusal::OutOfOrder { .. }) => {

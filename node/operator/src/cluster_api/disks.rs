@@ -74,8 +74,8 @@ pub(super) async fn release_reserve(
     } else {
         tracing::warn!(%node, operator = operator_name, was_low, "operator is releasing a node's disk reserve");
         release(&admin, node).await?;
-        // The release must not depend on writing the audit record, because full disks may have
-        // stopped the metadata group.
+        // Write the audit record after the release, and only log a failure to write it. The release
+        // must not depend on the record, because full disks may have stopped the metadata group.
         let what = format!("node {node}: disk reserve released");
         if let Err(problem) = admin.api.audit(&Backend { actor: operator_name }, what).await {
             tracing::warn!(%node, error = problem.detail, "cannot audit the release of a disk reserve");

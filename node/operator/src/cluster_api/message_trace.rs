@@ -45,11 +45,11 @@ pub(super) async fn show(
     Ok(Json(NodeTrace { message: id, node, now_us, stages: stages.collect() }))
 }
 
-/// Derives the stage at which the message became durable.
+/// Returns the trace record that says when the message became durable.
 ///
-/// That time is not traced per message, because one fsync covers many entries and one entry many
-/// messages. Instead, it is looked up in the Raft log, using the time at which the message was
-/// applied.
+/// That time is not traced per message, because one fsync covers many log entries, and one entry
+/// holds many messages. Instead, the time is looked up in the Raft log, using the time at which the
+/// message was applied.
 fn persisted_stage(
     admin: &AdminState,
     message: CanonicalId,

@@ -263,7 +263,8 @@ pub(super) async fn change_settings(
     Ok(Json(ChangedSettings { settings: describe_settings(&config.settings), dry_run }))
 }
 
-/// Rejects a leader zone that no node is in, which would have no effect.
+/// Rejects `zone` as the preferred zone for leaders if no node is in that zone, because the setting
+/// would then have no effect.
 fn check_leader_zone(config: &ClusterConfig, zone: &str) -> Result<(), Problem> {
     let zones: BTreeSet<&str> = config.nodes.values().filter_map(|it| it.zone.as_deref()).collect();
     if zone.is_empty() || zones.contains(zone) {

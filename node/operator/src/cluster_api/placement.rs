@@ -27,9 +27,9 @@ use super::{AdminState, Operator, outcomes};
 ///
 /// Drains or decommissions a node, or undoes either.
 ///
-/// With `from`, undoes only that state. With `dryRun`, only reports what would move.
-/// Decommissioning a node that was already removed reports it as `removed`, because the request may
-/// be a retry after a lost response.
+/// `from` names the state to undo: with it, the request undoes no other state. With `dryRun`, only
+/// reports what would move. Decommissioning a node that was already removed reports it as
+/// `removed`, because the request may be a retry after a lost response.
 #[utoipa::path(
     post, path = "/v1/cluster/nodes/{node}/state",
     operation_id = "setNodeState",

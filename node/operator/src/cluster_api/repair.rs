@@ -39,7 +39,8 @@ impl PeerRequest for SurveyRequest {
 struct Survey {
     /// The nodes that this node can reach.
     reachable: BTreeSet<NodeId>,
-    /// The term and index of the last entry of each replica that has all its shard's rows.
+    /// For each replica that has all the rows of its shard, the term and index of its last log
+    /// entry.
     replicas: BTreeMap<GroupId, (u64, u64)>,
     backup: Option<BackupExtent>,
 }
@@ -128,8 +129,8 @@ fn refused(detail: String) -> Problem {
     Problem::new(ProblemCode::ClusterRefused, detail)
 }
 
-/// Returns the survey of each node that responds. Fails if a node does not respond although one of
-/// the responding nodes can still reach it.
+/// Asks every node which replicas and backups it has, and returns the answers. Fails if a node does
+/// not respond although one of the responding nodes can still reach it.
 async fn survey_nodes(
     admin: &AdminState,
     config: &ClusterConfig,
@@ -180,8 +181,9 @@ async fn lost_shards(
                 .all(|it| it.backup.is_none());
         if lacks_backup || !has_quorum(&shard.replicas) || !has_quorum(config.target_voters(group))
         {
-            // During a move, only the shard itself knows whether it needs a quorum of the old or of
-            // the new voters. A read barrier shows whether it still has the quorum that it needs.
+            // The shard seems to be lost, so confirm that with a read barrier, which fails without
+            // a quorum. The config alone is not enough: during a move, only the shard itself knows
+            // whether it needs a quorum of the old or of the new voters.
             let barrier = admin.api.router.read_barrier(shard.slots.start);
             checks.push(async move { barrier.await.is_err().then_some(group) });
         }

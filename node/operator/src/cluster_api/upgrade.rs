@@ -54,9 +54,10 @@ pub(super) async fn raise_level(
     let supported = query_supported_levels(&admin, &config).await;
     let max_levels = upgrade::max_levels(&supported);
     let to = match request.level {
-        // Default to the highest level that any node supports, not just this node. Otherwise, if
-        // this node is not upgraded yet, it would report that there is nothing to do. It should
-        // refuse the request instead, as the upgraded nodes do.
+        // Default to the highest level that any node supports, not just this node. Suppose that
+        // only some nodes are upgraded, and this node is not. With its own highest level as the
+        // default, it would report that there is nothing to do. It should refuse the request
+        // instead, as the upgraded nodes do.
         None => max_levels.values().copied().fold(local.max, Ord::max),
         Some(level) => {
             let supported =
@@ -68,8 +69,8 @@ pub(super) async fn raise_level(
     };
     let raise =
         Command::RaiseLevel { from: config.level(), to, release: local.release, max_levels };
-    // Simulate the command first, so that a command that would be refused never enters the log. A
-    // node with an older release might be unable to decode it.
+    // Simulate the command first, so that a command that would be refused never enters the log. If
+    // it did, a node with an older release might be unable to decode the log entry.
     outcomes::simulate(&config, &raise)?;
     if !dry_run {
         admin.execute(&operator_name, &raise).await?;

@@ -1,7 +1,8 @@
 //! Authenticates requests on the operations port (decision 0049).
 //!
 //! This module also has two routes for a caller who can read the node's key file but need not be an
-//! operator. One opens an operator claim, and the other drains the node before it is stopped.
+//! operator. One route opens an operator claim, which is a secret with which someone can become an
+//! operator. The other route drains the node before it is stopped.
 
 use std::sync::Arc;
 

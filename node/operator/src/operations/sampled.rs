@@ -81,8 +81,9 @@ fn group_samples(node: &dyn AdminBackend) -> Vec<Sample> {
         labelled("synod_groups", vec![("role", label.to_owned())], count as f64)
     };
     let mut samples: Vec<Sample> = roles.into_iter().map(role_sample).collect();
-    // A local replica that a move is adding or removing may not know the leader. Its shard
-    // therefore counts as remote, and the leader is taken from the remote status.
+    // Count the groups without a leader. A local replica that a move is adding or removing may not
+    // know its leader. Such a shard is listed as remote, so take its leader from the remote status
+    // instead.
     let remote = node.remote_shards();
     let is_served = |shard: &&ShardStatus| remote.iter().all(|other| other.group != shard.group);
     let leaders = shards.iter().filter(is_served).map(ShardStatus::effective_leader);

@@ -148,8 +148,8 @@ fn majority_time(system: u64, steady: u64, peers: &[u64]) -> Option<u64> {
 /// Waits until the clock steps. `seen` is a reading of [`Clock::certificate_time`] that was taken
 /// at `at`.
 ///
-/// Returns once the clock differs by `AGREEMENT_US` or more from `seen` plus the monotonic time
-/// since `at`.
+/// Without a step, the clock would show `seen` plus the monotonic time since `at`. The function
+/// returns once the clock differs from that value by `AGREEMENT_US` or more.
 pub async fn wait_for_clock_step(clock: &dyn Clock, seen: Timestamp, at: Instant) {
     loop {
         sleep(Duration::from_secs(1)).await;

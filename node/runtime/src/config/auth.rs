@@ -8,8 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::require;
 
-/// Maximum number of issuers. Every token that the cluster did not issue is compared with all of
-/// them.
+/// Maximum number of external token issuers. The list is kept short, because every token that the
+/// cluster did not issue is compared with all of them.
 const ISSUERS_MAX: usize = 16;
 
 /// Authentication by external identity providers.

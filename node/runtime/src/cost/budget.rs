@@ -1,4 +1,5 @@
-//! Tracks how much of the node's CPU time and how many bytes of the Raft log each payer has used.
+//! Tracks how much of the node's CPU time and how many bytes of the Raft log each payer has used. A
+//! *payer* is the party that work is charged to, such as a user or an IP address.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,8 +29,8 @@ const PEAK_BURST_MS: u32 = 10;
 const WAKE_INTERVAL: Duration = Duration::from_micros(250);
 /// The longest that a task keeps sleeping after its payer's debt is paid off.
 ///
-/// Each task that is queued wakes later than the one before it, even if that one has stopped
-/// waiting. This limit applies however many tasks were queued.
+/// Each queued task gets a later wakeup time than the previous task, even if the previous task has
+/// stopped waiting. This limit caps the resulting delay, however many tasks were queued.
 const WAKE_QUEUE_MAX: Duration = Duration::from_secs(1);
 
 /// The CPU time charged, in nanoseconds, to users, backends and clients without a credential.
@@ -154,9 +155,10 @@ impl Budget {
     /// If the payer is above `limits.cpu_ms`, queues a task behind the payer's other waiting tasks
     /// and returns the time at which the task should check again.
     ///
-    /// The queue is not a lock: each task just gets a slightly later wakeup time than the one
-    /// before. A connection that is blocked in a write does not poll its other futures. If one of
-    /// those futures were next in line for a lock, it would hold up all tasks behind it.
+    /// Each task just gets a slightly later wakeup time than the previous task. A lock would not
+    /// work as the queue, because a connection that is blocked in a write does not poll its other
+    /// futures. If one of those futures were next in line for the lock, it would hold up all tasks
+    /// behind it.
     pub(super) fn queue_for_cpu(&self) -> Option<Instant> {
         let available_at = self.cpu_available_at()?;
         stats::CPU_THROTTLED.increment(1);

@@ -1,5 +1,5 @@
-//! Charges for the work that an HTTP connection causes outside its request handlers, and stops
-//! reading from the connection while its payer is in debt.
+//! Charges for the work that an HTTP connection causes outside its request handlers. While the
+//! connection's payer has overspent its budget, the node stops reading from the connection.
 //!
 //! This also slows down floods of requests that are refused immediately.
 
@@ -20,13 +20,15 @@ use super::{Budget, Budgets, CpuStopwatch, Payer};
 /// New connections have a separate budget, so a client can present its credential even while other
 /// connections from its address flood the node.
 const GRACE_CPU_MICROS: u64 = 2_000;
-/// The number of bytes read that uses up the whole grace allowance. Bytes count as well as CPU
-/// time, because they are buffered before they cost any CPU time.
+/// Reading this many bytes uses up the whole grace allowance. The allowance is charged for bytes as
+/// well as for CPU time, because bytes are buffered before they cost any CPU time.
 const GRACE_BYTES: usize = 16 << 10;
 /// The grace allowance refills at this rate, which is enough for keep-alive pings.
 const GRACE_MICROS_PER_SECOND: u64 = 50;
-/// How long an account keeps paying for a connection after its last lease is dropped. Without this
-/// limit, the holder of a revoked token could spend the account's budget forever.
+/// How long an account keeps paying for a connection after the connection's last `ConnectionLease`
+/// is dropped.
+///
+/// Without this limit, the holder of a revoked token could spend the account's budget forever.
 const LEASE_LINGER_TIME: Duration = Duration::from_secs(30);
 
 /// Keeps a connection's costs charged to an account. Each authenticated request or session on the

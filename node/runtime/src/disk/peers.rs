@@ -1,9 +1,9 @@
-//! The file that lists the other nodes of the cluster.
+//! Reads and writes the file that lists the other nodes of the cluster.
 //!
 //! The cluster config has the same list, but the config is stored in the tables. A node that has
 //! lost its tables needs its peers to rebuild them, and it accepts no connection from a node that
-//! it does not know. Without this file, the first node of a cluster would not know any peers,
-//! because they all joined after it.
+//! it does not know. Without this file, the first node of a cluster would know no peers after
+//! losing its tables, because they all joined after it.
 //!
 //! The file also has the IP addresses behind the peers' host names, so that a node can start while
 //! DNS is down.

@@ -23,8 +23,9 @@ impl RowView for ConvertedRows {
             && let Some((key, value)) = self.old.next()?
         {
             let converted = self.converter.convert(key, value);
-            // Do not report a failed conversion as corruption. Every replica has the same row, so
-            // all of them would quarantine their tables.
+            // Do not report a failed conversion as corruption, because a node quarantines corrupt
+            // tables. Every replica has the same row and would fail in the same way, so all of them
+            // would quarantine their tables.
             self.ready = converted.map_err(|error| StoreError::IncompatibleDirectory {
                 path: super::TABLES_DIR.to_owned(),
                 detail: format!(

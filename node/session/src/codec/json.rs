@@ -146,9 +146,9 @@ impl JsonCodec {
                 }
                 Err(invalid) => {
                     let result = Err(json_problem(&invalid.error));
-                    // These two fields can stay empty. The response echoes the fields of the item
-                    // that could be parsed, and takes them from the `PendingItem` that is stored
-                    // here.
+                    // `conversation` and `message_id` can stay empty, because the response does not
+                    // use them. It echoes whichever fields of the item could be parsed, and takes
+                    // those from the `PendingItem` that is stored here.
                     let conversation = None;
                     let message_id = String::new();
                     let tag = frame.add_item(PendingItem::Invalid(invalid));
@@ -265,12 +265,14 @@ impl JsonCodec {
         self.awaiting_status.iter().flatten().filter_map(outdated_status).collect()
     }
 
-    /// Encodes the responses that waited for the statuses of [`JsonCodec::outdated_acks`].
+    /// Encodes the responses that were waiting for the delivery statuses of the messages in
+    /// [`JsonCodec::outdated_acks`].
     ///
-    /// The statuses were read at different moments, and can be ahead of what the session knows, so
-    /// a later message could appear to be further along than an earlier one. But if a message was
-    /// delivered or read, so were all earlier messages of its conversation. Each status is
-    /// therefore also applied to the acknowledgements of earlier messages.
+    /// The statuses were read at different moments, and can be newer than what the session knows.
+    /// So a later message could appear to be delivered or read while an earlier one does not. That
+    /// cannot be true: if a message was delivered or read, so were all earlier messages of its
+    /// conversation. Each status is therefore also applied to the acknowledgements of earlier
+    /// messages.
     pub(crate) fn encode_acks(&mut self, mut statuses: AckStatuses, out: &mut FrameBuffer) {
         for (id, known) in self.awaiting_status.iter().flatten().filter_map(acked_status) {
             statuses.entry((id.conversation, id.seq)).or_insert(Ok(known));
@@ -304,9 +306,10 @@ impl JsonCodec {
             _ => return,
         };
         for Message { conversation, seq, sender, .. } in messages {
-            // A message from this user was sent from another of their connections. That is rare, so
-            // `recent` does not record it and forgets the conversation instead. Such messages are
-            // read from the shard when they are needed.
+            // If this connection's user is the sender, the message came from another of their
+            // connections. That is rare, so `recent` does not record such a message, and forgets
+            // the whole conversation instead. The conversation's messages are then read from the
+            // shard when they are needed.
             if sender.as_str() == self.user {
                 self.recent.remove(*conversation)
             } else {
@@ -413,11 +416,11 @@ fn known_status(to: &Recipient, ack: &SendAck) -> DeliveryStatus {
     DeliveryStatus { delivered: ack.delivered, read: ack.read, counts }
 }
 
-/// If the status in the acknowledgement `response` may be outdated, returns its message and the
-/// known status.
+/// Checks whether the delivery status in the acknowledgement `response` may be outdated. If so,
+/// returns the acknowledged message and its known status.
 ///
-/// That is the case if the message is a duplicate, or if other members may already have received
-/// it.
+/// The status may be outdated if the message is a duplicate, or if other members may already have
+/// received the message.
 fn outdated_status(response: &ReadyResponse) -> Option<(CanonicalId, DeliveryStatus)> {
     let (_, ack) = response.result.as_ref().ok()?;
     acked_status(response).filter(|_| ack.duplicate || ack.delivered || response.status_changed)

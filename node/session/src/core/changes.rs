@@ -17,7 +17,8 @@ use crate::send::{Proposal, ProposalError, commit_or_problem};
 pub(super) const PENDING_CHANGES_MAX: usize = 64;
 
 impl Session {
-    /// Records that the client did not ask for changes made before this connection opened.
+    /// Records that the client did not ask for the edits, deletions and other changes that were
+    /// made before this connection opened.
     pub(crate) fn skip_old_changes(&mut self) {
         self.deliveries.skip_old_changes();
     }
@@ -135,8 +136,9 @@ impl Session {
     pub(crate) fn handle_typing(&mut self, now: Instant, typing: &TypingEvent) {
         let Some(identity) = self.identity() else { return };
         // Typing indicators are normally shown only for conversations that this connection tracks.
-        // But a connection that tracks conversations lazily may not have loaded this one yet, so it
-        // relies on the sender of the hint to have checked the user's membership.
+        // But a connection that tracks conversations lazily may not have loaded this conversation
+        // yet. Such a connection shows the indicator anyway, and relies on the node that sent the
+        // hint to have checked that the user is a member.
         let known = self.tracks_lazily || self.deliveries.kind(typing.conversation).is_some();
         let is_relevant = typing.user != identity.user && known;
         if is_relevant && self.typing.record(now, typing) {

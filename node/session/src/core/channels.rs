@@ -8,7 +8,8 @@ use super::Session;
 use crate::deliveries::DevicePosition;
 use crate::protocol::SessionOutput;
 
-/// Maximum number of channel heads in one frame. With this limit, a frame is at most about 25 KiB.
+/// Maximum number of channel heads in one frame. A head tells the client a channel's latest seq.
+/// With this limit, a frame is at most about 25 KiB.
 const HEADS_PER_FRAME: usize = 64;
 
 impl Session {
@@ -22,14 +23,14 @@ impl Session {
         self.deliveries.has_channels()
     }
 
-    /// Requests a check of a channel, which subscribes to it and reads the device's position in it.
-    /// All pending requests are combined into one action.
+    /// Asks the driver to check a channel: to subscribe to the channel and read the device's
+    /// position in it. All pending requests are combined into one action.
     pub(crate) fn request_channel_check(&mut self, id: ConversationId) {
         self.deliveries.request_channel_check(id);
     }
 
-    /// Records that a channel's last post was `seq` when the client was sent its welcome, so that
-    /// the client is sent all later posts.
+    /// Makes the connection deliver all posts of the channel after `seq`, which was the channel's
+    /// last post when the client was sent its welcome frame.
     pub(crate) fn start_channel_after(&mut self, id: ConversationId, seq: Seq) {
         self.deliveries.start_channel_after(id, seq);
     }

@@ -1,10 +1,14 @@
 //! The outbound half of a session: delivers messages in seq order, and reports the delivery status
 //! of the user's own messages.
 //!
+//! The connection *tracks* a conversation once it has loaded the device's *position* in it, which
+//! determines the messages that the device still needs.
+//!
 //! Status is derived from a conversation's watermarks: the seqs up to which all other members have
-//! received and read it. A status must never move backwards, so none is sent until the
-//! conversation's slot is *fresh*, which means that a read barrier on its shard has completed since
-//! the connection opened.
+//! received and read it. A status must never move backwards, but a replica that lags could report
+//! an older status than the client has already seen. So no status is sent until the conversation's
+//! slot is *fresh*, which means that a read barrier on its shard has completed since the connection
+//! opened.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,8 +26,10 @@ use crate::deliveries::{DeliveryBatch, DevicePosition, HintAction, StoredPage};
 use crate::protocol::{Action, SessionOutput, StatusUpdate, Watermarks};
 use crate::sends::PendingSends;
 
-/// Maximum number of untracked conversations for which other members' progress is buffered. If
-/// there are more, the buffer is cleared and all positions are reloaded instead.
+/// Maximum number of conversations that are not tracked yet, but for which other members' delivery
+/// and read progress is buffered.
+///
+/// If there are more, the buffer is cleared and all positions are reloaded instead.
 const EARLY_PROGRESS_MAX: usize = 256;
 /// Most heads in one frame.
 const HEADS_PER_FRAME: usize = 256;
@@ -65,9 +71,9 @@ impl Session {
 
     /// Records that `slots` could not be read when a JSON client connected, at `opened_at`.
     ///
-    /// The connection does not send a device the messages that the device itself sent before it
-    /// connected. For these slots, the connection cannot tell yet which messages those are. It
-    /// finds that out later, once the slots can be read.
+    /// A device is not sent the messages that it sent itself before it connected. To know which
+    /// messages those are, the connection must read the conversation. For `slots`, it does that
+    /// later, once they can be read.
     pub(crate) fn record_unreadable(&mut self, slots: &BTreeSet<u16>, opened_at: Timestamp) {
         self.deliveries.record_unreadable(slots, opened_at);
     }
@@ -98,8 +104,8 @@ impl Session {
         self.tracks_lazily = true;
     }
 
-    /// Records that the device has confirmed changes before. Such a device is also sent the changes
-    /// that were made before this connection opened.
+    /// Records that the device has confirmed changes (such as edits) in the past. Such a device is
+    /// also sent the changes that were made before this connection opened.
     pub(crate) fn keep_old_changes(&mut self) {
         self.deliveries.keep_old_changes();
     }
@@ -107,8 +113,8 @@ impl Session {
     /// Tells the client that it may have missed changes to the flags in its conversation list, such
     /// as pinned or muted.
     ///
-    /// Only clients that accept conversation heads are told, because older clients would not
-    /// understand the notification.
+    /// Older clients would not understand this notification. So it goes only to clients that accept
+    /// conversation heads (a latest seq in place of the messages), which older clients do not.
     pub(crate) fn report_missed_flags(&mut self) {
         if self.identity().is_some() && self.deliveries.prefers_heads() {
             self.emit(SessionOutput::ListChanged(None));
@@ -140,8 +146,9 @@ impl Session {
     }
 
     /// Returns the conversations in which the device's next connection would have something to
-    /// deliver, even if nothing new happens before it connects. Returns `None` if that cannot be
-    /// determined yet.
+    /// deliver, even if nothing new happens until then.
+    ///
+    /// Returns `None` if that cannot be determined yet.
     pub(crate) fn unconfirmed(&self) -> Option<BTreeSet<ConversationId>> {
         let mut unconfirmed = self.deliveries.unconfirmed()?;
         for action in &self.actions {
@@ -174,11 +181,11 @@ impl Session {
         self.deliveries.last_seq(conversation)
     }
 
-    /// Returns whether the caller may suppress the hint for a message that this connection has sent
-    /// and acknowledged.
+    /// Returns whether the caller may suppress the hint for a message that the client sent on this
+    /// connection, and that the connection has acknowledged.
     ///
-    /// It may if that hint has not arrived yet and would be redundant. In that case, this function
-    /// records the hint as seen.
+    /// The hint may be suppressed if it has not arrived yet and would be redundant. In that case,
+    /// this function records the hint as seen.
     pub(crate) fn try_skip_hint(&mut self, conversation: ConversationId, seq: Seq) -> bool {
         self.deliveries.try_skip_hint(conversation, seq)
     }
@@ -192,9 +199,10 @@ impl Session {
     ) {
         match &position {
             None => self.emit_left(conversation),
-            // A new group causes two refreshes, and each one sends `NewGroup`: one when the group
-            // is created, and one when it is added to the user's conversation list. So the client
-            // always gets a `NewGroup` frame after the list entry exists.
+            // Tell the client about the empty group. This happens twice for a new group, because
+            // its position is refreshed twice: when the group is created, and when it is added to
+            // the user's conversation list. The second `NewGroup` frame ensures that the client
+            // gets one after the list entry exists.
             Some(position) if is_empty_group(position) && self.identity().is_some() => {
                 self.emit(SessionOutput::NewGroup(conversation));
             }
@@ -215,10 +223,11 @@ impl Session {
                 let id = message.conversation;
                 let seq = message.seq;
                 let is_own_send = is_own(&self.sends, identity.device, message);
-                // The hint carries the message without any receipts. If the user sent this message
-                // from another connection, the client may already have seen a later status
-                // elsewhere, so read the message with its current status from the replica. That is
-                // unnecessary in a channel, where the status never changes.
+                // Decide whether to read the message from the replica instead of taking it from the
+                // hint. The hint carries the message without any delivery status. If the user sent
+                // the message from another connection, the client may already have seen a later
+                // status elsewhere, so it needs the current status. That is unnecessary in a
+                // channel, where the status never changes.
                 let needs_status =
                     self.with_status && !is_own_send && message.sender == identity.user;
                 if needs_status && !self.deliveries.is_channel(id) {
@@ -244,8 +253,9 @@ impl Session {
                 self.emit(SessionOutput::EntryChanged(*conversation, *change));
                 self.deliveries.marked_unread.remove(conversation);
                 self.deliveries.marked_unread.extend(change.marked_unread.then_some(*conversation));
-                // The user may have deleted their history. Refresh the position, because it
-                // determines the first message and the first change that may be sent.
+                // The user may have deleted the conversation's history for themselves. Refresh the
+                // device's position, because it determines the first message and the first change
+                // (such as an edit) that may be sent.
                 self.deliveries.request_refresh(*conversation)
             }
             Hint::MembershipChanged(conversation) => {
@@ -265,9 +275,9 @@ impl Session {
                     self.emit(SessionOutput::Left(*conversation));
                 }
                 self.deliveries.untrack(*conversation);
-                // A load of the positions may still be in progress. Its result may be from before
-                // the removal, and would make the connection track the conversation again. Request
-                // a refresh to correct that.
+                // A load of the device's positions may still be in progress. Its result may be from
+                // before the user was removed, and would then make the connection track the
+                // conversation again. Request a refresh of the position, which would undo that.
                 let action = self.deliveries.request_refresh(*conversation);
                 self.emit_caught_up();
                 action
@@ -289,7 +299,8 @@ impl Session {
         }
     }
 
-    /// Tells the client how far the user has read, if that was on another device.
+    /// Tells the client how far the user has read the conversation, if the user read it on another
+    /// device.
     fn report_own_read(&mut self, conversation: ConversationId, read_on: Option<(DeviceId, Seq)>) {
         let own_device = self.identity().map(|identity| identity.device);
         if let Some((_, seq)) = read_on.filter(|(device, _)| Some(*device) != own_device) {
@@ -331,9 +342,9 @@ impl Session {
             let sent_earlier = message.device == identity.device && is_old;
             sent_earlier || is_own(sends, identity.device, message)
         };
-        // Until the slot is fresh, this replica may lag, and another node may already have sent the
-        // client a later status for one of the user's own messages. If messages are sent with their
-        // status, the user's own messages must therefore wait.
+        // If messages are sent with their status, hold back the user's own messages until the slot
+        // is fresh. Until then, this replica may lag. It could then report an older status than
+        // another node has already sent to the client.
         let may_lag = self.with_status && !self.freshness.is_fresh(conversation);
         let must_wait = |message: &Message| may_lag && message.sender == identity.user;
         if let Some(batch) = self.deliveries.accept_page(conversation, page, should_skip, must_wait)
@@ -388,8 +399,8 @@ impl Session {
         }
     }
 
-    /// Reports that other members have received or read the `affected` messages, when this
-    /// connection got no hint about that.
+    /// Reports to the client that other members have received or read the `affected` messages. It
+    /// is used for progress about which this connection got no hint.
     pub(crate) fn handle_missed_progress(&mut self, id: ConversationId, affected: &SeqRanges) {
         if self.deliveries.is_channel(id) {
             return;
@@ -409,15 +420,16 @@ impl Session {
         }
     }
 
-    /// Sends the current status of the `newest` messages, changed or not. Used when it is unknown
-    /// which updates the client has missed.
+    /// Sends the current status of the `newest` messages, whether or not it has changed. It is used
+    /// when the node does not know which status updates the client has missed.
     pub(crate) fn resend_status(&mut self, id: ConversationId, newest: SeqRanges) {
         if self.deliveries.kind(id).is_some() && self.ensure_fresh(id, &newest) {
             self.emit_status(id, Watermarks::default(), UnreadableRanges::default(), newest);
         }
     }
 
-    /// Handles a cursor move by a member other than `user`, the owner of this connection.
+    /// Handles an advance of another member's delivered or read cursor. `user` is this connection's
+    /// own user.
     fn handle_progress(&mut self, user: &UserId, progress: &CursorUpdate) {
         let id = progress.conversation;
         let watermarks = Watermarks {
@@ -437,8 +449,8 @@ impl Session {
     /// Buffers the `affected` messages, and reports their status once the watermarks have been read
     /// from the replica.
     ///
-    /// The watermarks in a conversation's first hint cannot be trusted. The hint may have been
-    /// queued before the slot became fresh, while the replica was still lagging.
+    /// The first hint about a conversation also has watermarks, but they cannot be trusted. That
+    /// hint may have been queued before the slot became fresh, while the replica was still lagging.
     fn report_after_watermarks_read(&mut self, id: ConversationId, affected: &SeqRanges) {
         if !self.ensure_fresh(id, affected) {
             return;
@@ -470,10 +482,12 @@ impl Session {
         self.freshness.add_waiter(id);
     }
 
-    /// Buffers other members' progress in a conversation whose position is not loaded yet.
+    /// Buffers the messages that other members have received or read in a conversation whose
+    /// position is not loaded yet.
     ///
-    /// Another member may read one of the user's messages while the connection is still opening.
-    /// The hint about that arrives only once, so it must be kept until the position is loaded.
+    /// For example, another member may read one of the user's messages while the connection is
+    /// still opening. The hint about that arrives only once, so it must be kept until the position
+    /// is loaded.
     fn buffer_early_progress(&mut self, id: ConversationId, affected: &SeqRanges) {
         if self.early_progress.len() == EARLY_PROGRESS_MAX && !self.early_progress.contains_key(&id)
         {

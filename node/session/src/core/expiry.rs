@@ -1,5 +1,5 @@
-//! Closes a connection when the external issuer's token that opened it expires, unless the client
-//! has presented a fresh token.
+//! Closes a connection when the token that opened it expires, unless the client has presented a
+//! fresh token. This applies to tokens from an external issuer, such as an OpenID provider.
 //!
 //! An issuer revokes access by issuing no more tokens, so expiry is the only way in which the
 //! cluster learns of a revocation (decision 0048).

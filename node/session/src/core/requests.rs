@@ -18,8 +18,8 @@ use crate::sends::PendingSend;
 
 /// Limit on a session's history requests in flight.
 const HISTORY_REQUESTS_MAX: usize = 8;
-/// The retry delay that is suggested to a client at that limit. It is short, because reading a page
-/// takes only milliseconds.
+/// The retry delay that is suggested to a client that has reached `HISTORY_REQUESTS_MAX`. It is
+/// short, because reading a page takes only milliseconds.
 const HISTORY_RETRY_AFTER: Duration = Duration::from_millis(100);
 
 impl Session {
@@ -54,8 +54,8 @@ impl Session {
 
     /// Confirms the messages up to `seq`.
     ///
-    /// `read` is `None` if the messages were only delivered. If they were read, it holds the ranges
-    /// of those that the device could not decrypt.
+    /// `read` is `None` if the messages were only delivered. If they were read, `read` holds the
+    /// seq ranges of the messages that the device could not decrypt.
     pub(super) fn confirm(
         &mut self,
         identity: &Identity,
@@ -98,8 +98,9 @@ impl Session {
 
     /// Answers a confirmation, and on success raises the connection's cursor.
     ///
-    /// Both the leader and the local replica supply cursors, and either may be behind the other.
-    /// The response therefore has the highest cursor that this connection has seen.
+    /// The connection learns the device's cursor both from the leader and from the local replica,
+    /// and either may be behind the other. So that the reported cursor never decreases, the
+    /// response has the highest cursor that this connection has seen.
     fn emit_confirmed(
         &mut self,
         tag: u64,

@@ -518,10 +518,10 @@ async fn stopping_node_sends_go_away_and_closes() {
     assert!(matches!(end, Some(Action::Close(CloseReason::GoingAway))), "{end:?}");
 }
 
-/// The connection's reads from the shard can be ahead of its hints.
+/// What a connection reads from the shard can be newer than the hints that it has received.
 ///
-/// Here the user was removed from a channel and has rejoined, and the connection has already sent
-/// the posts after the rejoin when the hint about the removal arrives.
+/// Here the user was removed from a channel and has rejoined. The hint about the removal arrives
+/// late, when the connection has already sent the posts from after the rejoin.
 #[test]
 fn channel_head_after_a_late_removal_follows_the_posts_that_were_sent() {
     let group = chat::GroupId::parse("news").expect("valid");

@@ -9,8 +9,9 @@ use super::{DeliveryTracker, DevicePosition, HintAction, PendingRead};
 
 /// Returns whether the device has never confirmed a change in any conversation.
 ///
-/// Such a device may not support changes at all. It would then never confirm them, and without this
-/// check it would be sent all changes again on every connection.
+/// Such a device may not support changes at all, in which case it will never confirm any. The
+/// caller uses this check to skip old changes. Without it, the device would be sent all changes
+/// again on every connection.
 pub(super) fn never_confirmed_changes(positions: &[(ConversationId, DevicePosition)]) -> bool {
     positions.iter().all(|(_, position)| position.confirmed_change == ChangeNumber(0))
 }
@@ -18,8 +19,9 @@ pub(super) fn never_confirmed_changes(positions: &[(ConversationId, DevicePositi
 impl DeliveryTracker {
     /// Records that the client did not ask for changes made before this connection opened.
     ///
-    /// They are still sent if the device has ever confirmed a change, or if that is unknown because
-    /// a shard could not be read.
+    /// These old changes are still sent if the device has ever confirmed a change. They are also
+    /// sent if a shard could not be read, because it is then unknown whether the device has
+    /// confirmed one.
     pub(crate) fn skip_old_changes(&mut self) {
         self.skips_old_changes = true;
     }
@@ -49,9 +51,9 @@ impl DeliveryTracker {
         let Some(state) = self.conversations.get_mut(&id) else { return HintAction::Refresh };
         state.last_change = state.last_change.max(change.number);
         state.last_seq = state.last_seq.max(change.after);
-        // A change that arrives as a hint was made after the connection opened. If it was already
-        // stored when the positions were read, it has been wrongly skipped as old, so move
-        // `next_change` back to it.
+        // Correct a change that was wrongly skipped as old. All changes that were stored when the
+        // positions were read count as old. But a change that arrives as a hint was made after the
+        // connection opened. If it was among the skipped ones, move `next_change` back to it.
         if change.number < std::mem::take(&mut state.skipped_before) {
             state.next_change = change.number;
         }

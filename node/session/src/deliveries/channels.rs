@@ -5,13 +5,14 @@
 //!
 //! A channel's position comes only from a *check*, in which the driver subscribes to the channel
 //! and then reads the membership and the head. If any other read finds that a conversation is a
-//! channel, it requests a check. A gap of more than [`GAP_MAX`] also causes a check, which skips to
-//! a new head. This keeps slow connections from each reading a long history.
+//! channel, it requests a check. A check is also requested if the connection falls more than
+//! [`GAP_MAX`] behind. That check skips to a new head, so that slow connections do not each read a
+//! long history.
 //!
-//! A client expects every post from the moment that it is sent its welcome or its user joins the
-//! channel, but the first check runs later than that. To deliver the posts in between, the
-//! connection sends a head with the seq of that earlier moment, unless more than [`GAP_MAX`] posts
-//! have been made since.
+//! A client expects every post from the moment that it is sent its welcome, or that its user joins
+//! the channel. But the first check runs later than that, and posts may be made in between. To
+//! deliver those posts, the connection sends a head with the seq that the channel had at that
+//! earlier moment. It does not do so if more than [`GAP_MAX`] posts have been made since.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ impl ConversationState {
             && (last.0 >= self.next.0 + GAP_MAX || last_change.0 >= self.next_change.0 + GAP_MAX)
     }
 
-    /// Whether this is a channel that must skip to a new head instead of reading its gap.
+    /// Whether this is a channel in which the connection is so far behind that it must skip to a
+    /// new head instead of reading the missed posts.
     pub(super) fn must_skip(&self) -> bool {
         self.is_far_behind(self.last_seq, self.last_change)
     }
@@ -80,11 +82,12 @@ impl DeliveryTracker {
         Some(std::mem::take(&mut self.channels_to_check)).filter(|channels| !channels.is_empty())
     }
 
-    /// Records that a check could not read the user's membership.
+    /// Stops delivering the channel's posts straight from their hints, because a check could not
+    /// read whether the user is still a member.
     ///
     /// The user may have been removed, and the channel's subscription may have queued hints for
-    /// posts from after the removal. So until the next check, a hint is not delivered directly, and
-    /// only causes a read from the shard.
+    /// posts from after the removal. So until the next check, a hint only causes a read from the
+    /// shard.
     pub(crate) fn distrust_hints(&mut self, id: ConversationId) {
         if let Some(state) = self.conversations.get_mut(&id) {
             state.trusts_hints = false;
@@ -104,16 +107,18 @@ impl DeliveryTracker {
         let start = self.channel_start(id, &position);
         let mut continues = false;
         if let Some(state) = self.conversations.get_mut(&id) {
-            // Delivery can continue only if the user may see everything that has not been sent yet.
-            // They may not if they have left and rejoined, or if those posts have expired.
+            // Delivery can continue where it was only if the user may see everything that has not
+            // been sent yet. That is not the case if they have left and rejoined, or if the unsent
+            // posts have expired.
             let is_visible =
                 position.next <= state.next && position.next_change <= state.next_change;
             continues = is_visible && !state.is_far_behind(last_seq, last_change);
             if !continues {
                 state.next = state.next.max(last_seq.next());
             }
-            // The check's read includes everything that has been hinted so far, so its values can
-            // replace the known ones. This also makes `must_skip` false again.
+            // The check has read a state that is at least as new as all hints so far. So its last
+            // seq and last change can replace the known ones. This also makes `must_skip` false
+            // again.
             state.last_seq = last_seq;
             state.last_change = last_change;
             state.trusts_hints = true;

@@ -1,9 +1,10 @@
-//! Skips a long backlog of messages if the client prefers that. The client is sent a *head*
+//! Skips a long backlog of missed messages if the client prefers that. The client is sent a *head*
 //! instead, which is the seq after which delivery continues.
 //!
 //! The client can read any skipped messages that it wants from history. The device's cursor does
-//! not move, and changes are sent as usual. The backlog of an encrypted conversation is never
-//! skipped, because its keys advance with each handshake message, so the device needs all of them.
+//! not move, and changes such as edits are sent as usual. The backlog of an encrypted conversation
+//! is never skipped. Its keys advance with each handshake message, so the device needs every one of
+//! those messages.
 
 use chat::{ConversationId, Seq};
 
@@ -11,8 +12,8 @@ use super::{DeliveryTracker, DevicePosition};
 
 /// The longest backlog of one conversation that is sent rather than skipped. It fits in one read.
 const BACKLOG_MAX: u64 = 64;
-/// Maximum total number of backlog messages, across all conversations, that one load of positions
-/// queues for sending.
+/// Maximum total number of missed messages, across all conversations, that are queued for sending
+/// when the device's positions are loaded.
 pub(super) const TOTAL_BACKLOG_MAX: u64 = 1000;
 
 impl DeliveryTracker {
@@ -32,9 +33,9 @@ impl DeliveryTracker {
     /// Merges a loaded position into the conversation's state, and decides whether to skip the
     /// conversation's backlog.
     ///
-    /// Only a conversation that was not tracked before can be skipped. `budget` is the number of
-    /// backlog messages that may still be sent. If such a conversation's backlog is not skipped, it
-    /// is subtracted from `budget`.
+    /// A backlog can be skipped only if the conversation was not tracked before. `budget` is the
+    /// number of backlog messages that may still be sent. If a backlog could be skipped but is
+    /// sent, its length is subtracted from `budget`.
     pub(super) fn merge_or_skip(
         &mut self,
         id: ConversationId,
@@ -52,8 +53,9 @@ impl DeliveryTracker {
         }
         state.skipped_to = state.last_seq;
         state.next = state.last_seq.next();
-        // The head tells the client about the skipped messages, so its resume token need not list
-        // this conversation as having unconfirmed messages.
+        // Treat the skipped messages as confirmed for the purpose of the resume token. The head
+        // tells the client about them, so the token need not list this conversation as having
+        // unconfirmed messages.
         state.first_unconfirmed.0 = state.next;
         self.heads.push((id, state.last_seq));
         self.advance(id);

@@ -1,10 +1,11 @@
 //! Decides which messages were stored before a connection opened, for a shard that was unavailable
 //! at that time.
 //!
-//! In other shards, these are the messages up to the conversation's head when the connection
-//! opened. For an unavailable shard that head is unknown, so the message's timestamp is used
-//! instead. The timestamp comes from another node's clock, so it is trusted only for messages that
-//! were already stored when the conversation was first read.
+//! For a shard that was available, these are the messages up to the last seq that each conversation
+//! had when the connection opened. For an unavailable shard that seq is unknown, so each message's
+//! timestamp is compared with the time at which the connection opened. The timestamp comes from
+//! another node's clock, so it is trusted only for messages that were already stored when the
+//! connection first read the conversation.
 
 use std::collections::{BTreeMap, BTreeSet};
 

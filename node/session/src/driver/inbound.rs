@@ -19,11 +19,11 @@ const FRAMES_PER_ITERATION: usize = 64;
 const BYTES_PER_ITERATION: usize = 64 << 10;
 /// Reading stops while this many bytes await approval, for example by a slow before-send hook.
 const UNAPPROVED_BYTES_MAX: usize = 256 << 10;
-/// The largest first frame that is accepted while the client's address is over its CPU budget. It
-/// is large enough for the tokens.
+/// The largest first frame that is accepted while the client's IP address is over its CPU budget.
+/// It is large enough for the tokens that a first frame carries.
 ///
-/// Such a frame waits until the address's debt is paid. A larger one is refused instead, because it
-/// would occupy memory while it waits.
+/// A frame up to this size waits until the address is within its budget again. A larger frame is
+/// refused instead, because it would occupy memory while it waits.
 const SMALL_FIRST_FRAME_BYTES: usize = 16 << 10;
 
 impl Driver {

@@ -1,5 +1,7 @@
-//! Feeds the session with fan-out hints and positions, and issues resume tokens. A resume token
-//! lets the device's next connection continue where this one left off.
+//! Passes hints (notifications of what the shards have applied) and the device's positions in its
+//! conversations to the session. Also issues resume tokens.
+//!
+//! A resume token lets the device's next connection continue where this one left off.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -66,8 +68,8 @@ impl Driver {
             self.identity.clone().expect("only an authenticated session loads positions");
         let is_reload = self.positions_loaded || self.loads_in_flight > 0;
         self.loads_in_flight += 1;
-        // Clone `initial_heads` instead of taking it. A second load may finish before the first
-        // one, and would need the heads too.
+        // Clone `initial_heads` instead of taking it. A second load may start and finish before
+        // this one, and it would need `initial_heads` too.
         let initial_heads = self.initial_heads.clone();
         let recency = self.first_load.take().unwrap_or_else(|| Recency::Linearizable.pinned());
         let mut resume_from = self.resume_from.take().map(|token| *token);
@@ -79,10 +81,11 @@ impl Driver {
         let context = Arc::clone(&self.context);
         let status_sent_through = (!self.binary).then(|| self.status_sent_through.clone());
         self.background.push(Box::pin(async move {
-            // A reload happens after events were missed, and one of those may have ended the
-            // device's session, so check for that. The check reads the user's shard. If only the
-            // events of other shards were missed, it has a timeout, so that the user's shard cannot
-            // hold up the reload for long.
+            // On a reload, check whether the device's session has ended. A reload happens after
+            // events were missed, and one of those events may have ended the session.
+            //
+            // The check reads the user's shard. If only the events of other shards were missed, the
+            // check has a timeout, so that a slow user's shard cannot hold up the reload for long.
             let check = setup::end_reason(&context, &identity);
             let ended = match &scope {
                 _ if !is_reload => None,
@@ -109,9 +112,9 @@ impl Driver {
                 let Some(mut since) = status_sent_through else {
                     return Ok((loaded, NewestConfirmed::new()));
                 };
-                // This JSON client has not resumed from a token, so the node cannot know which
-                // status updates it has missed. Clear the indexes that say how far it has been
-                // informed.
+                // If this JSON client has not resumed from a token, the node cannot know which
+                // status updates it has missed. In that case clear `since`, the log indexes up to
+                // which the client has been sent every status update.
                 if !is_reload && matches!(loaded.mode, LoadMode::Full | LoadMode::Reset) {
                     since.clear();
                 }
@@ -127,8 +130,8 @@ impl Driver {
         }));
     }
 
-    /// Reloads the conversations in the slots whose events were missed. While a load is in flight,
-    /// those slots accumulate in the mailbox.
+    /// Reloads the conversations in the slots whose events were missed. While another load is in
+    /// flight, it does nothing, and the mailbox keeps collecting such slots.
     pub(super) fn reload_lagging_slots(&mut self) {
         let (Some(mailbox), Some(identity)) = (&self.mailbox, &self.identity) else { return };
         if !self.positions_loaded || self.loads_in_flight > 0 {
@@ -188,9 +191,10 @@ impl Driver {
             LoadMode::Resumed => self.session.track_lazily(),
             LoadMode::PartlyResumed => {
                 self.session.track_lazily();
-                // Some of the status updates that the client has missed are no longer known. The
-                // JSON protocol promises to report all of them, so a JSON client must be told. The
-                // binary protocol makes no such promise.
+                // The node no longer knows some of the status updates that the client has missed.
+                // The JSON protocol promises to report all of them, so a JSON client must be told
+                // that its resume token was not fully usable. The binary protocol makes no such
+                // promise.
                 if !self.binary {
                     self.session.handle_reset();
                 }
@@ -198,8 +202,8 @@ impl Driver {
             LoadMode::Reset => self.session.handle_reset(),
             LoadMode::Full => {}
         }
-        // A JSON client must be sent the status updates that it missed. After a reload it has
-        // missed some, and on a resumed connection it may have.
+        // A JSON client must be sent the status updates that it missed. If this is a reload, it has
+        // missed some. If the connection was resumed from a token, it may have missed some.
         let is_reload = std::mem::replace(&mut self.positions_loaded, true);
         if !is_reload && !self.binary {
             self.session.record_unreadable(&unavailable, self.opened_at);
@@ -212,8 +216,9 @@ impl Driver {
                 let last = positions.iter().map(|(id, position)| (*id, position.last));
                 self.status_to_resend =
                     status_resend::messages_to_report(last, std::mem::take(&mut confirmed));
-                // Some shards were unavailable. Clear the indexes, so that the later reload of
-                // those shards also reports the status of their newest messages.
+                // If some shards were unavailable, forget up to which log indexes the client has
+                // been sent every status update. The later reload of those shards then also reports
+                // the status of their newest messages.
                 if !unavailable.is_empty() {
                     self.status_sent_through.clear();
                 }
@@ -224,22 +229,24 @@ impl Driver {
             None => self.session.handle_positions(positions, &fresh),
         }
         self.note_missed_status(missed, confirmed);
-        // Send the current watermarks to a binary client. A JSON client needs them read only after
-        // a reload, because its protocol reports a status only when it changes, and has no frame
-        // for a conversation's watermarks.
+        // Read the watermarks of the recently active conversations. A binary client is always sent
+        // the current watermarks. For a JSON client, they are read only after a reload: its
+        // protocol has no frame for watermarks, and reports a message's status only when it
+        // changes.
         if self.binary || is_reload {
             recent.into_iter().for_each(|id| self.session.request_watermarks(id));
         }
         self.reload_lagging_slots();
     }
 
-    /// Sends the current status of the newest messages, if required. Called when the client has
-    /// caught up.
+    /// Sends the current delivery status of the messages in `status_to_resend`, if there are any.
+    /// Called when the client has caught up.
     fn resend_newest_status(&mut self) {
         if self.status_to_resend.is_empty() {
             return;
         }
-        // Take pending hints first, so that recent progress is included and sent only once.
+        // Handle the pending hints first. The statuses then include the latest deliveries and
+        // reads, and those are not reported a second time.
         self.drain_mailbox();
         self.handle_hints();
         for (id, newest) in std::mem::take(&mut self.status_to_resend) {
@@ -259,7 +266,8 @@ impl Driver {
         }
         self.reload_lagging_slots();
         match self.mailbox.as_ref().and_then(Mailbox::end_reason) {
-            // This node cannot tell whether the session has ended, so the client must try another.
+            // This node cannot tell whether the device's session has ended, so the client must
+            // reconnect to another node.
             Some(proto::ProblemCode::Unavailable) => {
                 self.background.push(Box::pin(std::future::ready(Completion::Stop)));
             }
@@ -276,8 +284,9 @@ impl Driver {
     /// receive anything more in the meantime.
     pub(super) async fn check_suspension(&mut self) {
         let (Some(mailbox), Some(identity)) = (&self.mailbox, &self.identity) else { return };
-        // Clear the suspension before the read, so that a new suspension that the read misses is
-        // reported again.
+        // Clear the mailbox's record of the suspension before reading the user's state. If the user
+        // is suspended again too late for that read to see it, the mailbox then reports the new
+        // suspension.
         mailbox.clear_suspension();
         if let Some(reason) = setup::end_reason_after_suspension(&self.context, identity).await {
             self.session.handle_session_ended(reason);
@@ -297,8 +306,8 @@ impl Driver {
     /// every hint has now been taken.
     pub(super) fn drain_mailbox(&mut self) -> AppliedIndexes {
         let applied = self.context.checkpoints();
-        // The checkpoints are read before the mailbox is emptied. So every hint up to `applied` has
-        // already been posted, and is taken here.
+        // Empty the mailbox only after `applied` has been read. Every hint up to `applied` has then
+        // already been posted, so it is taken here.
         if let Some(mailbox) = &self.mailbox {
             mailbox.take_all(&mut self.hints);
         }
@@ -358,8 +367,10 @@ impl Driver {
         let identity = self.identity.clone()?;
         let mut applied = self.drain_mailbox();
         self.handle_hints();
-        // Issue no token while positions are loading or a shard is unavailable. A token's indexes
-        // must not move past a missed event until that event's conversation has been read again.
+        // Issue no token while positions are loading or a shard is unavailable. In both cases the
+        // connection may have missed events. The next connection looks only at what happened after
+        // the token's log indexes, so those indexes must not pass a missed event until its
+        // conversation has been read again.
         let has_read_all = self.loads_in_flight == 0
             && (self.unavailable.is_none() || planted::bug(planted::Bug::TokenPassesUnreadEvents));
         let unconfirmed = self.session.unconfirmed().filter(|_| has_read_all)?;

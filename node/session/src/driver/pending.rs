@@ -18,8 +18,9 @@ pub(super) struct PendingProposal {
     pub(super) slot: u16,
     pub(super) submitted_at: Instant,
     pub(super) routed: OutcomeFuture,
-    /// The router, if the response to a duplicate message must include the message's current
-    /// status. That is the case for JSON clients.
+    /// Set for JSON clients, whose response to a duplicate message must include the message's
+    /// current status. If the outcome is a duplicate, the router is used to let this node catch up
+    /// first.
     pub(super) router: Option<Router>,
     pub(super) is_receipt: bool,
 }

@@ -43,10 +43,9 @@ impl Driver {
         }
         let Proposal { conversation, command, .. } = proposal;
         if let Command::Confirm { read: true, unreadable, .. } = &command {
-            // Receipts can overtake each other, and a message that counts as read stays read.
-            // Suppose that the previous receipt listed messages that the device could not decrypt.
-            // If this receipt were applied first, it would mark those messages as read for good. So
-            // wait for the previous one.
+            // Wait for the previous receipt if it listed messages that the device could not
+            // decrypt. Receipts can overtake each other. If this receipt were applied first, it
+            // would mark those messages as read, and a message that counts as read stays read.
             if self.has_unreadable_in_flight {
                 self.await_receipts().await;
             }
@@ -63,8 +62,9 @@ impl Driver {
 
     /// Waits for the outcomes of the connection's receipts.
     ///
-    /// The user keeps counting as online until the outcomes have arrived. Otherwise the user could
-    /// get a push notification for a message that they have already confirmed.
+    /// A connection waits for them before it closes or moves to the background, so that it keeps
+    /// suppressing push notifications until then. Otherwise the user could get a push notification
+    /// for a message that they have already confirmed.
     pub(super) async fn await_receipts(&mut self) {
         let receipts = self.outcomes.iter().filter(|pending| pending.is_receipt);
         let mut tickets: BTreeSet<Ticket> = receipts.map(|pending| pending.ticket).collect();
@@ -137,8 +137,9 @@ impl Driver {
         let slot = proposal.conversation.slot();
         let submitted_at = Instant::now();
         let routed = self.context.pipeline.submit(&self.proposal_order, proposal);
-        // Only a JSON acknowledgement includes the message's status, which is what the router is
-        // needed for. Binary clients get the status separately from the acknowledgement.
+        // The pending proposal needs the router only if the acknowledgement includes the message's
+        // status, which is the case for JSON clients. Binary clients get the status separately from
+        // the acknowledgement.
         let router = (!self.binary).then(|| self.context.router.clone());
         self.outcomes.push(PendingProposal {
             ticket,
@@ -186,7 +187,8 @@ impl Driver {
             let now_us = self.context.clock.now_us();
             record_stored(&self.context.trace, id, now - since, now_us);
             // If another node is the leader, the outcome arrives before this node has applied the
-            // message. The message's hint is then still to come, and can be suppressed.
+            // message. The hint that would notify this session of the message is then still to
+            // come. The session does not need it, so tell the mailbox to drop it.
             if self.session.try_skip_hint(conversation, seq)
                 && let Some(mailbox) = &self.mailbox
             {

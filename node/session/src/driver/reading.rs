@@ -4,9 +4,9 @@
 //! conversation during a read, the session handles the result of the read before the hint about the
 //! removal, and never after it.
 //!
-//! If a read fails or takes too long, its shard counts as unavailable: further reads of it are
-//! skipped, and no resume token is issued. Once the shard answers again, the skipped slots are
-//! reloaded, in the same way as slots whose events were missed.
+//! If a read fails or takes too long, its shard counts as unavailable. Further reads of that shard
+//! are skipped, and no resume token is issued. Once the shard answers again, the conversations in
+//! the skipped slots are reloaded, just as if their events had been missed.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,8 @@ impl Driver {
                 Ok(Ok(output)) => return Some(output),
                 Ok(Err(problem)) if is_permanent(&problem) => {
                     self.session.fail(problem, CloseReason::Internal);
-                    // Yield, so that the connection is closed without waiting for another event.
+                    // Make the driver write its output now, so that the connection is closed
+                    // without waiting for another event.
                     self.should_yield = true;
                     return None;
                 }
@@ -74,7 +75,8 @@ impl Driver {
             Entry::Vacant(entry) => {
                 entry.insert(slot);
                 metrics::counter!("synod_session_reads_postponed_total").increment(1);
-                // Wait for the user's own shard too, because some reads and the reload need it.
+                // Wait until the user's own shard is readable too, because some reads and the later
+                // reload of the positions need that shard.
                 let slots = [slot, identity.user.slot()];
                 let readable = setup::wait_until_readable(Arc::clone(&self.context), slots);
                 self.background.push(readable.map(move |()| Completion::Readable(end)).boxed());

@@ -27,8 +27,7 @@ use crate::reads::{OwnMessages, ReadOwnMessages, read_sender_view};
 use crate::send::acknowledged_status;
 use crate::status_resend::{self, NewestConfirmed, ReadMissedStatus, StatusChanges};
 
-/// The cost of reading a conversation and its members, expressed as the number of message reads
-/// that cost as much.
+/// The cost of reading a conversation and its members. The unit is the cost of reading one message.
 const CONVERSATION_READ_COST: usize = 8;
 
 /// Conversations in which the connection got no hint for some status updates.
@@ -81,8 +80,9 @@ impl Driver {
                 continue;
             };
             missed.extend((!affected.is_empty()).then_some((id, affected)));
-            // If the shard's record of recent changes is incomplete, for example because the
-            // replica has installed a snapshot, fall back to reporting a selection of the messages.
+            // If the shard's record of recent changes is incomplete, the missed updates are
+            // unknown. That happens, for example, after the replica has installed a snapshot. Fall
+            // back to reporting the current status of a selection of the messages.
             untracked.extend((!is_tracked).then(|| (id, self.session.last_seq(id))));
         }
         missed.extend(status_resend::messages_to_report(untracked.into_iter(), confirmed));

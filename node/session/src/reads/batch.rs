@@ -49,11 +49,11 @@ pub(crate) trait ConversationRead:
     ) -> Result<Self::Output, StoreError>;
 }
 
-/// A request that runs the read for `conversations` from the start of the list, for as long as they
-/// are in the same shard.
+/// A request that runs `read` for the first elements of `conversations`, up to the first one that
+/// is in another shard.
 ///
-/// The remaining conversations are left unread. They exist if a split has moved them to another
-/// shard.
+/// Normally all of them are in the same shard. If a split has moved some to another shard, those
+/// are left unread.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 struct ConversationBatch<R: ConversationRead> {

@@ -2,15 +2,15 @@
 //! (`docs/design/inbox.md`).
 //!
 //! If the user's conversation list is short, the connection checks all of it. If the list is long,
-//! it checks only three kinds of entry:
+//! it checks only three kinds of list entry:
 //!
 //! * Live entries, whose state must be read from the conversation's shard.
-//! * Dormant entries, which hold a summary of an idle conversation, if the device is behind in that
-//!   conversation.
-//! * Entries in which the client may have missed status updates.
+//! * Dormant entries in whose conversation the device is behind. A dormant entry holds a summary of
+//!   an idle conversation. These entries are the device's *backlog*.
+//! * Entries in whose conversation the client may have missed status updates.
 //!
 //! In every other conversation, the device already has everything. The connection starts to track
-//! such a conversation when its first hint arrives.
+//! such a conversation when it is first notified of an event in it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,8 @@ use crate::setup::RECENT_CONVERSATIONS_MAX;
 
 /// The most conversations that one request takes from each index of the list.
 const PAGE_ENTRIES: usize = 4096;
-/// How many changes of the list are read at a time when searching for a resume token's position.
+/// How many changes of the conversation list are read at a time while searching for those made
+/// since a resume token was issued.
 const CHANGES_PER_STEP: usize = 64;
 
 pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
@@ -53,8 +54,10 @@ pub(crate) struct ConversationList {
     pub(crate) is_tracked: bool,
     /// Whether `conversations` has the whole list.
     pub(crate) is_whole_list: bool,
-    /// Whether the device had confirmed a change in some conversation when a summary of that
-    /// conversation was stored in the user's list.
+    /// Whether the user's conversation list records that the device has confirmed a change, such as
+    /// an edit, in any conversation.
+    ///
+    /// The list learns of this only when it stores the summary of that conversation.
     pub(crate) confirms_changes: bool,
     /// The cursor of the next page of the device's backlog, if there is one.
     more: Option<BacklogCursor>,
@@ -69,14 +72,15 @@ pub(crate) struct ConversationList {
 /// A conversation that the connection must look at.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Candidate {
-    /// The seq after which the device starts in this conversation, as returned by
-    /// [`Device::start_seq`].
+    /// Only the messages after this seq are delivered to the device in this conversation. It comes
+    /// from [`Device::start_seq`].
     pub(crate) start: Seq,
     /// Whether the conversation's list entry may have changed since the resume token was issued.
     pub(crate) may_be_new: bool,
 }
 
-/// How far the two indexes that make up a device's backlog have been read.
+/// How far a device's backlog has been read. The backlog comes from two indexes of the conversation
+/// list, and each field is the position in one of them.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct BacklogCursor {
     behind: Option<ConversationId>,
@@ -129,9 +133,9 @@ impl ReadList {
             list.more = self.find_backlog(shard, device.as_ref(), &mut others)?;
             list.is_tracked = list.is_tracked
                 && self.find_changed(shard, |id| has_changed(id) == Some(true), &mut others)?;
-            // A connection that resumes from a token is sent only the statuses that have changed.
-            // Any other connection is sent the status of the most recently active conversations, so
-            // add those.
+            // Unless the connection resumes from a token, add the most recently active
+            // conversations, because it will be sent their delivery status. A connection that
+            // resumes from a token is sent only the statuses that have changed.
             if !list.is_tracked {
                 self.find_recent(shard, &mut others)?;
             }
@@ -165,10 +169,13 @@ impl ReadList {
         let user = &self.identity.user;
         let behind =
             shard.device_backlog(user, self.identity.device, self.backlog.behind, PAGE_ENTRIES)?;
-        // The device's own backlog index does not cover list summaries that were written before the
-        // device signed in, because they do not mention the device. If it was the user's only
-        // device when it signed in, it starts where the earlier devices stopped receiving, so also
-        // read the list's index of undelivered entries.
+        // The index that was just read lists the conversations whose summary says that this device
+        // is behind. It misses the summaries that were written before the device signed in, because
+        // they do not mention the device.
+        //
+        // That matters if the device was the user's only one when it signed in. Such a device is
+        // sent the messages that the user's earlier devices did not receive. So in that case, also
+        // read the list's index of entries with undelivered messages.
         let is_only_device =
             device.and_then(|it| it.list_start.as_ref()).is_some_and(|start| start.is_only_device);
         let undelivered = if is_only_device {
@@ -210,8 +217,8 @@ impl ReadList {
         Ok(())
     }
 
-    /// Adds the entries that have changed since the resume token was issued, by going through the
-    /// list's changes from the latest one backwards. Returns `false` if there are too many.
+    /// Adds the list entries that have changed since the resume token was issued. Goes through the
+    /// list's changes from the latest one backwards, and returns `false` if there are too many.
     fn find_changed(
         &self,
         shard: &LocalShard,

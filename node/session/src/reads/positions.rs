@@ -290,14 +290,16 @@ fn position(
     Ok(Some((position, head.last_at)))
 }
 
-/// Returns the first change that the device does not have.
+/// Returns the number of the first change (such as an edit or a reaction) that the device does not
+/// have.
 ///
 /// That is the change after the last one that the device confirmed, but not earlier than the change
 /// that added the member.
 ///
 /// A device that has never confirmed a change also skips the changes that were made before the
-/// message `start`, which was the last message when the device signed in. Finding those needs reads
-/// from the replica, which are skipped if the conversation can have no such changes.
+/// message `start`, which was the last message when the device signed in. To find where those
+/// changes end, the function must read from the replica. It returns without reading if the
+/// conversation cannot have any such changes.
 fn first_missing_change(
     replica: &ShardReader,
     id: ConversationId,
@@ -328,10 +330,11 @@ fn first_missing_change(
 /// Skips the consecutive messages from this device that start at `position.next`, and returns the
 /// first seq after them.
 ///
+/// It uses a binary search, so that it need not read all of these messages, however many there are.
 /// A message's `order` counts the messages from its device. So for a message of this device,
-/// `seq - order` is the number of earlier messages from other senders, and it stays the same as
-/// long as no other sender's message comes in between. A binary search on that value finds the end
-/// of the run without reading all of it, however long it is.
+/// `seq - order` is the number of earlier messages from other senders. That number stays the same
+/// until a message from another sender comes in between, and the search finds the point at which it
+/// changes.
 fn skip_own_messages(
     replica: &ShardReader,
     device: DeviceId,

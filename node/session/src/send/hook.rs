@@ -109,9 +109,9 @@ impl HookClient {
         // The id is a hash of the body, so the hook sees the same id when a client retries.
         let id = format!("msg_{}", hex::encode(digest(&SHA256, body.as_bytes())));
         let request = signed_request(&hook.url, &hook.secret, id, self.clock.now(), body);
-        // Run the request in its own task, so that it makes progress even if the session is not
-        // polled. A sender can keep its own session from being polled. It could otherwise use that
-        // to force a timeout, which would bypass a hook that fails open.
+        // Run the request in its own task, so that it makes progress even if the session's future
+        // is not polled. A sender can keep their own session from being polled. Without a separate
+        // task, they could thus force a timeout, which would bypass a hook that fails open.
         let sending =
             timeout(Duration::from_millis(hook.timeout_ms), self.http.send_pooled(request));
         let response = join_or_unwind(AbortOnDropHandle::new(tokio::spawn(sending))).await;
@@ -133,9 +133,11 @@ impl HookClient {
 /// Parses the body of a 2xx answer.
 ///
 /// A hook may quote the sender's text in its reason, so the sender has some control over the
-/// answer. The sender could make it too long to be read completely, or make it invalid JSON.
-/// Neither case may count as a failed call, because that would bypass a hook that fails open. Since
-/// the body may contain the sender's text, the returned error does not quote it.
+/// answer. The sender could make the answer too long to be read completely, or make it invalid
+/// JSON. Such an answer must not count as a failed call, because the sender could then bypass a
+/// hook that fails open.
+///
+/// The returned error does not quote the body, because the body may contain the sender's text.
 fn parse_verdict(body: &[u8]) -> Result<HookVerdict, String> {
     #[derive(serde::Deserialize)]
     struct WithoutReason {
@@ -161,8 +163,9 @@ pub(super) fn author(proposal: &Proposal) -> Option<(&UserId, Permissions)> {
     match &proposal.command {
         Command::Send(SendMessage { sender, body, .. }) => {
             let required = Permissions::to_send(body);
-            // A message that only changes keys needs no permission and has no content. For a system
-            // message from the backend, the shard decides whether a permission is needed.
+            // A message that only changes encryption keys needs no permission. It has no content,
+            // so the result is `None`. A system message from the backend has content, but no
+            // permission is required here, because the shard decides whether it needs one.
             (required != Permissions::NONE)
                 .then_some((sender, if body.system { Permissions::NONE } else { required }))
         }

@@ -1,4 +1,5 @@
-//! Applies a block between two users to the managed groups that have only these two members.
+//! Applies a block between two users to the managed groups that have only these two members. A
+//! managed group is one that the application's backend creates and runs.
 //!
 //! Suppose that a marketplace creates a group for each listing that a buyer asks about. If the
 //! seller blocks the buyer, the buyer must be blocked in those groups too, as in the pair's direct

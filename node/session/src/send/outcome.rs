@@ -19,8 +19,11 @@ use super::queries::ReadStatus;
 
 /// How long the response to a duplicate waits for a read barrier.
 const DUPLICATE_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// The retry delay that is suggested when a message is refused because the grant for its
-/// attachments is stale. By then, this node has seen the conversation's new grant epoch.
+/// The retry delay that is suggested when a message is refused because the conversation's access
+/// grant for its attachments is stale.
+///
+/// By the time of the retry, this node has seen the conversation's new grant epoch, so the retry
+/// gets a current grant.
 const STALE_GRANT_RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Why a command has no outcome.
@@ -61,20 +64,21 @@ pub fn commit_or_problem(result: Result<Outcome, ProposalError>) -> Result<Commi
     }
 }
 
-/// Returns the retryable problem for a message whose grant for its attachments is stale.
+/// Returns the retryable problem for a message that was refused because the conversation's access
+/// grant for its attachments is stale.
 ///
-/// The message itself is valid. But while it was in flight, the conversation's grant epoch was
-/// raised because a grant was being revoked.
+/// The message itself is valid. But while it was in flight, some grant was being revoked. That
+/// raised the conversation's grant epoch, so the epoch in the message is out of date.
 fn stale_grant_problem() -> Problem {
     let detail = "the attachments must be granted again: resend the message";
     Problem::new(ProblemCode::Unavailable, detail).with_retry_after(STALE_GRANT_RETRY_AFTER)
 }
 
 /// Waits for a read barrier on `slot`. Call it before answering a duplicate message with its
-/// status.
+/// delivery status.
 ///
-/// The client may have seen the message as read on another node, and must not see it as unread here
-/// because this replica lags.
+/// Another node may already have told the client that the message was read. Without the barrier,
+/// this replica could lag and report the message as unread.
 ///
 /// # Errors
 /// `Unknown` if that takes too long. The message is stored, and the client retries.
@@ -85,11 +89,11 @@ pub async fn catch_up_for_duplicate(router: &Router, slot: u16) -> Result<(), Ro
     }
 }
 
-/// Returns the status to put in a message's acknowledgement. It is the later of `known` and the
-/// status that a monotonic read of the shard finds.
+/// Returns the delivery status to put in a message's acknowledgement. It is the more advanced of
+/// `known` and the status that a monotonic read of the shard finds.
 ///
-/// That read touches several rows. So for a new message that no member has received yet, callers do
-/// not call this function, and use `known` unchanged.
+/// That read touches several rows. Callers avoid it for a new message that no member has received
+/// yet: they skip this function and use `known` unchanged.
 ///
 /// # Errors
 /// `unknown_outcome` if the read fails. The message is stored, and the client retries.

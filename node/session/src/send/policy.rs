@@ -31,8 +31,8 @@ use super::queries::{AreBothMembers, HasReacted, ReadOwners};
 /// How long the node keeps estimating a user's storage usage from one read of it. This also limits
 /// the cache's size: it only holds the users who wrote through this node within that time.
 const USAGE_CACHE_TTL: Duration = Duration::from_secs(1);
-/// Maximum number of other owners whose storage usage is read when an owner who is over quota wants
-/// to step down.
+/// A group's owner who is over quota may step down only if the other owners have quota left. This
+/// is the maximum number of other owners whose storage usage is read for that check.
 const SUCCESSORS_MAX: usize = 8;
 
 /// A cache of the estimated storage usage of users who wrote recently. Each estimate is the usage
@@ -110,8 +110,8 @@ impl Policies {
     /// They may if the command hands the group over, removes someone, or is already in effect, as
     /// with a retry. Repeating such commands cannot grow storage without bound.
     ///
-    /// The result reveals something about the conversation's state, so the caller must authorise
-    /// the user first.
+    /// The caller must authorise the user before calling this, because the result reveals something
+    /// about the conversation's state.
     pub(super) async fn is_quota_exempt(
         &self,
         id: ConversationId,
@@ -249,8 +249,9 @@ impl Policies {
         }
         let cost = ROW_OVERHEAD_BYTES + content as u64;
         let limit = settings.storage_quota_bytes;
-        // Try the cached estimates before reading a row. `profiles` has an estimate only for a user
-        // whose shard is on other nodes.
+        // Try the cached estimates of the user's storage usage before reading a row. There are two
+        // caches: this object's own, and `profiles`, which has an estimate only for a user whose
+        // shard is on other nodes.
         if self.try_charge_estimate(user, cost, limit)
             || is_backend()
             || self.profiles.charge(user, cost, limit)
@@ -288,8 +289,8 @@ impl Policies {
     /// Returns whether the proposal removes an existing reaction. Like a deletion, this is allowed
     /// for a user who is over quota.
     ///
-    /// Removing a reaction that does not exist is not exempt, because it would only store another
-    /// change.
+    /// Removing a reaction that does not exist is not allowed for such a user. It would remove
+    /// nothing, and only store another change record.
     async fn removes_reaction(&self, proposal: &Proposal) -> Result<bool, Problem> {
         let Command::Change(change) = &proposal.command else { return Ok(false) };
         if !matches!(&change.op, MessageOp::React(reaction) if reaction.is_empty()) {
@@ -335,7 +336,8 @@ impl Policies {
     async fn share_group(&self, one: &UserId, other: &UserId) -> Result<bool, Problem> {
         let (ones, others) = try_join(self.groups_of(one), self.groups_of(other)).await?;
         let shared: Vec<ConversationId> = ones.intersection(&others).copied().collect();
-        // A conversation list may still name a group that its user has left.
+        // Verify the membership in each shared group's shard, because a conversation list may still
+        // name a group that its user has left.
         let read = AreBothMembers { one: one.clone(), other: other.clone() };
         // Check the first group on its own. It is usually enough, and the shards of the other
         // groups then need not be read.

@@ -14,7 +14,7 @@ use proto::{Problem, ProblemCode};
 pub struct SubmittedMessage {
     /// The sender that the client specified, if any. It must be the authenticated user.
     pub sender: Option<String>,
-    /// The conversations of the messages that this message refers to. Each of them must be the
+    /// The conversation of each message that this message refers to. Each of them must be the
     /// conversation that this message is sent to.
     pub(crate) referenced: BTreeSet<ConversationId>,
     /// What the client asked to send.
@@ -90,9 +90,10 @@ pub struct Proposal {
     pub conversation: ConversationId,
     /// What to propose.
     pub command: Command,
-    /// The other user, if this message may start a direct conversation. The send pipeline checks
-    /// beforehand that the sender may start it, because the conversation's shard cannot decide
-    /// that.
+    /// The other user, if this message may start a direct conversation.
+    ///
+    /// The send pipeline uses it to check that the sender may start a conversation with that user,
+    /// because the conversation's shard cannot decide that.
     pub(crate) new_direct_peer: Option<UserId>,
 }
 

@@ -24,7 +24,8 @@ pub fn register_queries(server: &QueryServer) {
     server.register::<Batch<AreBothMembers>>();
 }
 
-/// Reads whether `device` has stored a message or a change under a client's id.
+/// Reads whether `device` has already stored a message or a change (such as an edit) with the given
+/// client-chosen id.
 #[derive(Serialize, Deserialize)]
 pub(super) struct IsStored {
     pub(super) conversation: ConversationId,
@@ -49,8 +50,10 @@ impl Query for IsStored {
     }
 }
 
-/// Finds the root of the thread that a new message joins when it names the message `thread` as its
-/// thread. Returns `None` if this replica does not have the message `thread` yet.
+/// Finds the root message of the thread that a new message joins. `thread` is the message that the
+/// client named as the thread.
+///
+/// Returns `None` if this replica does not have the message `thread` yet.
 #[derive(Serialize, Deserialize)]
 pub(super) struct FindThreadRoot {
     pub(super) id: ConversationId,
@@ -81,8 +84,9 @@ impl Query for FindThreadRoot {
         let stored_thread = stored.and_then(|message| message.body.thread);
         let mut root = self.thread;
         for _ in 0..DEPTH_MAX {
-            // A retry must resolve to the same thread root as the stored attempt, even if a message
-            // on the path to that root has since been deleted.
+            // If this is a retry, stop at the root that the stored attempt has. A retry must
+            // resolve to that same root, even if a message on the path to it has since been
+            // deleted.
             if stored_thread == Some(root) {
                 break;
             }

@@ -45,14 +45,16 @@ impl RouterBackend for FixedCapacityRoute {
     }
 }
 
-/// Offers a message every `interval`, and returns the number of refusals once all `count` are
-/// stored in order. The messages have no order numbers. After a refusal, the client waits for the
-/// suggested time and continues from the refused message.
+/// Sends a message every `interval` until `count` messages are stored in order, and returns how
+/// many refusals it got.
+///
+/// The messages have no order numbers. After a refusal, the client waits for the suggested time and
+/// continues from the refused message.
 async fn offer(mut conn: TestClient, interval: Duration, count: u32) -> usize {
     let start = Instant::now();
     let mut paused_until = Instant::now();
-    // The number of the message that each attempt sent, indexed by the attempt's tag. Tags start at
-    // 1, so index 0 is a placeholder.
+    // For each attempt, the number of the message that it sent. The index is the attempt's tag.
+    // Tags start at 1, so index 0 is a placeholder.
     let mut attempts: Vec<u32> = vec![0];
     let mut next = 1;
     let mut stored = 0;

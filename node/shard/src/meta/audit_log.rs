@@ -13,9 +13,10 @@ use store::tables::{Batch, Direction, KeyRange, Row, RowView, Tables};
 
 use crate::state::retry_after_damage;
 
-/// The most expired records that are deleted for each new record. It is more than one, so that the
-/// log shrinks after a burst. It is small, so that a log entry with a wrong time cannot wipe the
-/// audit log.
+/// Maximum number of expired records that are deleted for each new record.
+///
+/// It is more than one, so that the audit log shrinks after a burst. It is small, so that a Raft
+/// log entry with a wrong time cannot wipe the audit log.
 const TRIM_ROWS_MAX: usize = 16;
 /// Most rows that one page examines.
 const SCAN_ROWS_MAX: usize = 10_000;
@@ -25,11 +26,11 @@ pub fn expired_before(now_ms: u64, retention: Duration) -> u64 {
     now_ms.saturating_sub(u64::try_from(retention.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Adds the audit `records` of one log entry to `batch`, and deletes some records that had expired
-/// at the time of that entry.
+/// Adds the audit `records` of one Raft log entry to `batch`, and deletes some records that had
+/// expired at the time of that entry.
 ///
-/// `tables` must already hold the effects of all earlier entries. Otherwise replicas would delete
-/// different records.
+/// `tables` must already hold the effects of all earlier entries. Otherwise the records that are
+/// deleted would depend on how a replica batches entries, and replicas would delete different ones.
 pub(crate) fn append(
     tables: &dyn Tables,
     batch: &mut Batch,

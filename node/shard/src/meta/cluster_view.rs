@@ -60,14 +60,17 @@ impl ClusterView {
     pub fn placement(&self, slot: u16) -> Vec<u64> {
         let config = self.status.config();
         let group = config.shard_of(Slot(slot));
-        // Include the target voters, so that they already receive new assets.
+        // If the shard is being moved, include the voters that it is moving to, so that they
+        // already receive new assets.
         let current = config.replicas(group);
         let incoming = config.target_voters(group).iter().filter(|node| !current.contains(node));
         current.iter().chain(incoming).map(|node| node.0).collect()
     }
 
-    /// Returns the nodes that serve the shard of `slot`. Their order is the same on every node and
-    /// does not depend on which of them leads. Different shards start with different nodes.
+    /// Returns the nodes that serve the shard of `slot`.
+    ///
+    /// Their order is the same on every node, and does not depend on which of them leads. The lists
+    /// of different shards begin with different nodes.
     pub fn read_replicas(&self, slot: u16) -> Vec<NodeId> {
         let config = self.status.config();
         let group = config.shard_of(Slot(slot));

@@ -150,8 +150,8 @@ impl MetaStateMachine {
         let is_committed = self.tables.get(&marker)?.is_some();
         let is_lost = |lost: &KeyRange| lost.overlaps(&staged.clone().into());
         if is_committed && self.tables.lost_ranges()?.iter().any(is_lost) {
-            // Some of the staged rows were lost to damage. Mark the audit log as lost too, so that
-            // it is fetched again.
+            // Some of the staged rows were lost to damage, so they cannot replace the audit log.
+            // Mark the audit log as lost too, so that it is fetched again.
             self.tables.mark_lost(&audit)?;
         } else if is_committed {
             discard_lost_rows(&*self.tables, &audit)?;

@@ -1,8 +1,9 @@
 //! Checks, updates and reads users' conversation lists (`docs/design/inbox.md`).
 //!
 //! A list has no size limit, but other users may add to it only at a limited rate. The node checks
-//! that rate before it creates the conversation. If the list could refuse the entry afterwards, the
-//! conversation would exist but be hidden from one of its members.
+//! that rate before it creates the conversation. The check cannot come later: if a list refused the
+//! entry of a conversation that already exists, the conversation would be hidden from one of its
+//! members.
 //!
 //! A request that creates a conversation or adds members updates the members' lists and waits for
 //! those updates. In case this node fails before it has done so, the conversation's shard makes the
@@ -60,8 +61,8 @@ const UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a sign-in waits for a read barrier. If that fails, it waits as long again for an answer
 /// from any replica.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a sign-in waits when it reads conversations again, from any replica, because the read
-/// barriers on their shards have failed.
+/// The timeout for a sign-in's second attempt to read conversations. That attempt reads from any
+/// replica, and covers the conversations whose shards failed their read barrier.
 const STALE_START_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of entries in one page of [`ListPages`].
 const PAGE_ENTRIES: usize = 1024;
@@ -77,10 +78,10 @@ pub struct NewEntry {
     pub user: UserId,
     /// The other user, or the group.
     pub to: ListTarget,
-    /// Whether it counts against the rate at which other users may add to the list.
+    /// Whether the entry counts against the rate at which other users may add to the list.
     pub is_unsolicited: bool,
-    /// The user who added the owner of the list, if the entry `is_unsolicited`. `None` below
-    /// feature level 3.
+    /// The user who added the list's owner to the conversation. Only set if `is_unsolicited` is,
+    /// and `None` below feature level 3.
     pub adder: Option<Adder>,
 }
 
@@ -184,8 +185,11 @@ impl ConversationLists {
         }
     }
 
-    /// Returns whether the direct conversation `id` of `user` exists, in a monotonic read. Once
-    /// another node has answered `true`, the answer is cached and that node is not asked again.
+    /// Returns whether the direct conversation `id` of `user` exists, according to a monotonic
+    /// read.
+    ///
+    /// If the conversation's shard is on another node, a result of `true` is cached, and that node
+    /// is not asked again.
     ///
     /// # Errors
     /// If the conversation's shard is unavailable.
@@ -244,9 +248,9 @@ impl ConversationLists {
         let account = history::find_account(&self.shards, receiver).await?;
         let account = account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?;
         if account.state == chat::AccountState::Deleted {
-            // The receiver is deleted, but the read above may be stale, so the conversation may
-            // exist after all. If it does, let the request through: it may be a retry of a stored
-            // message, and only the conversation's shard can recognise that.
+            // The receiver is deleted. But `direct_exists` above may have read stale state, so the
+            // conversation may exist after all. If it does, let the request through: it may be a
+            // retry of a stored message, and only the conversation's shard can recognise that.
             return if self.is_member_now(id, sender, sender).await? {
                 Ok(())
             } else {
@@ -329,8 +333,8 @@ impl ConversationLists {
         self.add_to_lists(id, &[own, other]).await;
     }
 
-    /// Adds conversation `id` to the list of each user in `entries`. Updates that fail or time out
-    /// are left to the shard's outbox.
+    /// Adds conversation `id` to the list of each user in `entries`. If an update fails or times
+    /// out, the conversation's shard makes it later, through its outbox.
     pub async fn add_to_lists(&self, id: ConversationId, entries: &[NewEntry]) {
         let all = async {
             for batch in entries.chunks(UPDATE_CONCURRENCY) {
@@ -355,8 +359,11 @@ impl ConversationLists {
         }
     }
 
-    /// Returns the position at which a new device starts in each of the user's live conversations.
-    /// In the other conversations, its start is derived from the summaries in the list.
+    /// Returns where a new device of `user` starts to receive messages, for each conversation that
+    /// has a live entry in the user's list.
+    ///
+    /// The other entries are dormant: they hold a summary of an idle conversation. In those
+    /// conversations, the device's start is derived from the summary.
     ///
     /// Normally a device starts at the last acknowledged message. But if the user has no other
     /// session, no other device will receive the pending messages. The new device then starts after
@@ -411,9 +418,9 @@ impl ConversationLists {
             read_keys(&self.shards, Recency::Monotonic, &ReadUnsolicited {}, users).await?;
         let now = self.clock.now();
         for (user, added) in users.iter().zip(counts) {
-            // If the user's list is over the limit, check whether the user is already a member. The
-            // conversation may have been created through another node, and a client that retries a
-            // request that has already succeeded must not be rejected.
+            // Refuse the request if the user's list is over the limit, unless the user is already a
+            // member. In that case, the request may be a retry of one that has already succeeded,
+            // perhaps through another node. Such a retry must not be rejected.
             if count(added.at(now)) >= limit && !self.is_member_now(id, by, user).await? {
                 let detail = format!(
                     "other users have added {user} to {limit} such conversations within a day; \
@@ -483,7 +490,8 @@ impl KeyRead for ReadUnsolicited {
     }
 }
 
-/// Reads where a new device of `user` starts in a conversation.
+/// Reads the seq after which a new device of `user` starts to receive the messages of a
+/// conversation.
 #[derive(Clone, Serialize, Deserialize)]
 struct ReadInitialCursor {
     user: UserId,

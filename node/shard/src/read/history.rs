@@ -168,12 +168,13 @@ pub struct VisibleHistory {
     pub last_seq: Seq,
     /// Where the history that the user may see starts.
     pub visible_from: Seq,
-    /// See [`ConversationHead::deliverable_from`]. A node of version 0.2 does not send this field.
-    /// On such a node the value equals `visible_from`.
+    /// See [`ConversationHead::deliverable_from`]. `None` if a node of version 0.2 answered,
+    /// because that version does not send this field. On such a node, the value would equal
+    /// `visible_from`.
     #[serde(default)]
     pub deliverable_from: Option<Seq>,
-    /// The inclusive range of sequences that the user could have read but that have expired; may be
-    /// empty.
+    /// The first and last seq of the messages that have expired, among those that the user was
+    /// allowed to read. The range may be empty.
     pub expired: (Seq, Seq),
     /// The first change that the user may see.
     pub(crate) changes_from: ChangeNumber,
@@ -199,8 +200,8 @@ impl VisibleHistory {
         (self.visible_from..=self.last_seq).contains(&seq)
     }
 
-    /// Reads the message at `seq` with its patch. Returns `None` if the user may not read it or it
-    /// does not exist.
+    /// Reads the message at `seq` with its patch (its edits, deletion and reactions). Returns
+    /// `None` if the user may not read the message or it does not exist.
     ///
     /// # Errors
     /// `message_expired`, also if the message expires during the read, or a storage error.
@@ -321,8 +322,8 @@ fn view_of_loaded(
     Ok(view.unwrap_or_else(|| conversation.view([user])))
 }
 
-/// Loads the patches of `messages`, which belong to one conversation. Skips the lookup if the
-/// conversation has none.
+/// Loads the patches (edits, deletions and reactions) of `messages`, which belong to one
+/// conversation. Skips the lookup if the conversation has no patches.
 pub fn patches(
     replica: &ShardReader,
     id: ConversationId,
@@ -346,11 +347,11 @@ fn load_patches(
     }
 }
 
-/// Returns the error for a cursor above `last`.
+/// Returns the error for a cursor that is above `last`, the last position that exists.
 ///
 /// A client can have such a cursor after the cluster is restored from a backup. If a polling client
-/// got an empty page instead of an error, it would keep its cursor and skip every new entry up to
-/// that position.
+/// got an empty page instead of an error, it would keep its cursor. It would then miss everything
+/// new until the conversation had grown past that cursor.
 fn beyond_end(field: &str, last: u64) -> Problem {
     let detail = format!(
         "{field} is beyond the end ({last}); the cluster may have been restored from a backup: \
@@ -499,8 +500,8 @@ impl HistoryReader {
         self.shards.query_with(Recency::Linearizable, query).await
     }
 
-    /// Resolves `name` to the direct conversation of `user` with that user, or to the group with
-    /// that id.
+    /// Resolves `name` to a conversation. If `name` is a user's id, that is the direct conversation
+    /// between `user` and that user. If it is a group's id, it is that group.
     async fn resolve(
         &self,
         user: &UserId,
@@ -536,8 +537,9 @@ impl HistoryReader {
         let mut remote_interval = REMOTE_POLL_INTERVAL_MIN;
         while self.last_seq(id).await? < seq {
             if Instant::now() >= deadline {
-                // After a read barrier, every acknowledged message is visible. If `seq` is still
-                // missing it was never assigned, and waiting longer is pointless.
+                // The time is up, so decide with a read barrier. After the barrier, every
+                // acknowledged message is visible. If `seq` is still missing then, it was never
+                // assigned, and waiting longer is pointless.
                 self.read_barrier(id).await?;
                 let last = self.last_seq(id).await?;
                 let beyond = Problem::from_code(ProblemCode::BeyondEnd).with_field("at_least");

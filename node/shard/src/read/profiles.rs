@@ -1,4 +1,5 @@
-//! Checks sessions, and caches the profiles of users whose shard this node does not hold.
+//! Checks sessions, and caches the profiles of users whose shard this node does not hold. A
+//! *profile* is what a node needs to know about a user to admit their requests.
 //!
 //! With the cache, the requests, messages and receipts of those users need no read from another
 //! node.
@@ -7,7 +8,7 @@
 //! It is dropped when this node changes the user's record or receives an event about it. How long
 //! it may be used depends on the purpose:
 //!
-//! * A request's session is accepted from a profile that is at most [`SESSION_STALENESS_MAX`] old.
+//! * To accept a request's session, the profile must be at most [`SESSION_STALENESS_MAX`] old.
 //! * A connection takes its user's settings and storage usage from a profile of any age. Using a
 //!   profile that is older than `REFRESH_AFTER` starts a refresh. This node receives a user's
 //!   events only while the user is connected, so it may have missed changes before that. It
@@ -30,7 +31,8 @@ use crate::problems;
 
 /// Using a profile that is at least this old starts a refresh.
 const REFRESH_AFTER: Duration = Duration::from_secs(10);
-/// Most cached profiles. The least recently used one is dropped, and read again when needed.
+/// Maximum number of cached profiles. Beyond it, the least recently used profile is dropped, and
+/// read again when needed.
 const PROFILES_MAX: usize = 65_536;
 
 /// Registers this module's queries with `server`, so that this node answers them for other nodes.
@@ -72,7 +74,8 @@ pub struct Profile {
     pub display_name: String,
     /// The name that an external token issuer has given for the user.
     pub issuer_name: Option<IssuerName>,
-    /// The times at which the issuer's tokens without an issue time were first presented.
+    /// For the external issuer's tokens that do not say when they were issued, the times at which
+    /// they were first presented.
     #[serde(default)]
     pub undated_tokens: UndatedTokens,
     /// The devices that have a session, without their initial cursors and key packages.
@@ -238,7 +241,8 @@ pub struct Profiles {
 }
 
 impl Profiles {
-    /// `cache` must receive the events of the users who are connected to this node.
+    /// Creates a reader that uses `cache`. The cache must receive the events of the users who are
+    /// connected to this node.
     pub fn new(shards: Shards, cache: ProfileCache) -> Self {
         Self {
             shards,
@@ -267,11 +271,12 @@ impl Profiles {
         self.cache.remove(user);
     }
 
-    /// Checks that the account is active and that `device` has a session. The user's backend device
-    /// needs no session. This check never answers from the cache.
+    /// Checks that the account is active and that `device` has a session. The device through which
+    /// the application's backend acts as the user needs no session. This check never answers from
+    /// the cache.
     ///
-    /// This node's replica is trusted for only a few seconds after a read barrier, because a
-    /// partitioned node would never apply a suspension or the end of the session.
+    /// This node's replica is trusted for only a few seconds after a read barrier. If the node were
+    /// partitioned, its replica would never apply a suspension or the end of the session.
     ///
     /// # Errors
     /// `suspended`; `session_ended`; for the backend device, `no_such_user` or `user_deleted`.

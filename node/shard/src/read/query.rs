@@ -143,7 +143,9 @@ impl Recency {
     }
 
     /// Returns the recency for a query that must also include everything that earlier queries have
-    /// seen in other shards. `Monotonic` stays as it is.
+    /// seen in other shards.
+    ///
+    /// That is `Linearizable`, except that `Monotonic` stays as it is.
     #[must_use]
     pub fn renewed(self) -> Self {
         if self == Self::Monotonic { self } else { Self::Linearizable }
@@ -215,15 +217,16 @@ impl Shards {
     }
 
     fn with_replicas(router: Router, replicas: Replicas) -> Self {
-        // Active conversations are left over from version 0.2. Only a real cluster can have been
-        // upgraded from that version, so the fake clusters of tests have none.
+        // Version 0.2 marked changed conversations as "active", and such marks may be left over
+        // after an upgrade. Only a real cluster can have been upgraded from that version, so the
+        // fake clusters of tests have none.
         let may_have_active = AtomicBool::new(matches!(replicas, Replicas::Cluster(_)));
         let registered = RwLock::default();
         Self(Arc::new(ShardsState { router, replicas, registered, may_have_active }))
     }
 
-    /// Returns whether some conversation may have changed without waking its list entries, as
-    /// [in version 0.2](super::conversation_lists::activity_0_2).
+    /// Returns whether some conversation may have changed without notifying its members'
+    /// conversation lists, as [in version 0.2](super::conversation_lists::activity_0_2).
     pub fn may_have_active_conversations(&self) -> bool {
         self.0.may_have_active.load(Ordering::Acquire)
     }
@@ -289,11 +292,11 @@ impl Shards {
     /// Answers `request` by running `answer` if this node holds the request's shard. Otherwise it
     /// sends the request to a node that does.
     ///
-    /// The request also goes to another node if `answer` fails on a damaged row. `answer` runs
-    /// again if the shard is split or moved meanwhile.
+    /// The request also goes to another node if `answer` fails on a damaged row. If `answer` fails
+    /// because the shard was split or moved meanwhile, the request is tried again.
     ///
-    /// Whichever node answers, the cost is charged to the current task's payer. The call waits
-    /// while that payer is over its limit.
+    /// Whichever node answers, the cost is charged to the current task's payer, the party on whose
+    /// behalf the task runs. The call waits while that payer is over its limit.
     ///
     /// # Errors
     /// As [`Shards::query_with`].
@@ -443,9 +446,9 @@ impl Shards {
     /// Returns whether this node answers the request `name` for other nodes. It is also `true` if
     /// no request is registered at all, as in unit tests.
     ///
-    /// [`Shards::call`] asserts this. As long as every node holds every shard, all requests are
-    /// answered locally, so a missing registration would go unnoticed until a cluster has more
-    /// nodes than replicas.
+    /// [`Shards::call`] asserts that its request is registered. Without that assertion, a missing
+    /// registration would go unnoticed until a cluster has more nodes than replicas. In a smaller
+    /// cluster, every node holds every shard, so all requests are answered locally.
     pub fn is_registered(&self, name: &str) -> bool {
         let registered = self.0.registered.read();
         registered.is_empty() || registered.contains(name)

@@ -21,10 +21,11 @@ pub enum Reference {
     /// A membership expects that the user has an account, and that the user's list has the
     /// conversation.
     Member(UserId, ConversationId, ListTarget),
-    /// The user's list entry matches the actual state of the conversation.
+    /// An entry of the user's conversation list expects that it matches the actual state of the
+    /// conversation.
     ListEntry(UserId, ConversationId),
-    /// One of the user's devices, push registrations or list entries is at this seq, and expects
-    /// that the conversation has reached it.
+    /// One of the user's devices, push registrations or list entries records this seq of the
+    /// conversation. It expects that the conversation has reached that seq.
     DeliveryCursor(UserId, ConversationId, Seq),
     /// The asset is granted to the conversation.
     Attachment(AssetId, ConversationId),

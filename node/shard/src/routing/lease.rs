@@ -22,7 +22,8 @@ use crate::meta::MetaClient;
 const DURATION: Duration = Duration::from_secs(20);
 const RENEW_INTERVAL: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a request waits for a confirmation, as when the node has just started.
+/// How long a request waits for this node's membership to be confirmed. It has to wait, for
+/// example, when the node has just started.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This node's lease, stored as the time at which its latest confirmation was requested. Cheap to
@@ -62,9 +63,11 @@ impl MembershipLease {
         if self.is_valid() { Ok(()) } else { Box::pin(self.wait_until_valid()).await }
     }
 
-    /// Waits briefly for the first confirmation since the node started. Even reads that may be
-    /// stale need it, because a removed node that restarts on its old disk must not serve its
-    /// abandoned history.
+    /// Waits briefly until this node's membership has been confirmed at least once since it
+    /// started.
+    ///
+    /// Even reads that may be stale need that confirmation. A node that was removed and restarts on
+    /// its old disk must not serve the history that the cluster has abandoned.
     pub(crate) async fn require_confirmed_once(&self) -> Result<(), RouteError> {
         let was_confirmed = self.0.borrow().is_some();
         if was_confirmed { Ok(()) } else { Box::pin(self.wait_until_valid()).await }

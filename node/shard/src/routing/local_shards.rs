@@ -104,13 +104,16 @@ impl LocalShard {
         self.0.applied_index.load(Ordering::Acquire)
     }
 
-    /// Returns the bytes of messages that were stored since this handle was created, minus those
-    /// erased. The shard's leader adds this to the size from its last scan.
+    /// Returns the bytes of the messages that were stored since this handle was created, minus the
+    /// bytes of those that were erased.
+    ///
+    /// The shard's leader adds this to the size from its last scan.
     pub fn growth_bytes(&self) -> i64 {
         self.0.growth_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the conversations that version 0.2 counts as active. The first call reads them from the tables.
+    /// Returns the index of the conversations that version 0.2 marked as active because they had
+    /// changed. The first call reads them from the tables.
     ///
     /// # Errors
     /// On a storage error.
@@ -132,7 +135,8 @@ impl LocalShard {
         Ok(&self.0.active)
     }
 
-    /// Returns the lists of this replica whose idle entries may be worth making dormant.
+    /// Returns the conversation lists in this replica that may have so many live entries that the
+    /// idle ones are worth making dormant.
     pub fn crowded_lists(&self) -> &CrowdedLists {
         &self.0.crowded
     }
@@ -245,9 +249,10 @@ impl LocalShards {
             let is_placed = config.serving_replicas(group).contains(&self.0.node);
             let was_placed = state.placed.insert(group, is_placed) == Some(true);
             if let Some(shard) = state.replicas.get(&group).filter(|_| was_placed && !is_placed) {
-                // The shard is no longer placed on this node, so later reads go to other replicas,
-                // which must not be behind what this node has read. Use the stored index, because
-                // the rows that queries have read may be one batch ahead of the published index.
+                // The shard is no longer placed on this node, so later reads go to other replicas.
+                // Those must not be behind what this node has already read, so raise the minimum
+                // index. Take the stored index into account, because the rows that queries have
+                // read may be one batch ahead of the published index.
                 let stored = shard.stored_index(group).unwrap_or(0);
                 let seen = stored.max(shard.applied_index());
                 state.raise_min_index(group, seen);
@@ -262,10 +267,14 @@ impl LocalShards {
         let Some(owner) = self.0.owners.owner(slot) else { return Holding::NotLocal };
         let state = self.0.state.read();
         let Some(shard) = state.served(slot, owner) else { return Holding::NotLocal };
-        // The local replica may be the parent of the slot's owner, and may not have applied the
-        // split yet. A group that is split off continues its parent's log indexes, so such a parent
-        // is below any index that was seen on the new owner. Requiring the owner's index too makes
-        // it count as behind.
+        // Decide which log index the local replica must have reached. After a split, `owner` is the
+        // new group, while the local replica may still be its parent and may not have applied the
+        // split yet. Such a replica must count as behind if this node has already seen the new
+        // group elsewhere.
+        //
+        // So it must also reach the minimum index of `owner`. The two indexes are comparable
+        // because a group that is split off continues its parent's log indexes. A parent that has
+        // not applied the split is below any index of the new group.
         let min_index = if shard.group() <= owner {
             state.min_index(shard.group()).max(state.min_index(owner))
         } else {
@@ -355,8 +364,8 @@ impl LocalShards {
 
     /// Returns the latest moment that was [recorded](Self::record_barrier) for `slot` in `group`.
     ///
-    /// A barrier counts only if the group still had `slot` at that time. The group may have lost
-    /// the slot in a split that this node does not know of.
+    /// A barrier counts only if the group still had `slot` when the barrier completed. That must be
+    /// checked because the group may have lost the slot in a split that this node does not know of.
     pub(crate) fn last_barrier(&self, group: GroupId, slot: u16) -> Option<Moment> {
         let barriers = self.0.last_barriers.lock();
         barriers.get(&group).filter(|(_, slots)| slots.contains(&slot)).map(|(since, _)| *since)

@@ -70,8 +70,8 @@ struct FailureSource {
     span: Option<&'static str>,
 }
 
-/// Records the group and peer at which the current request failed in the request's tracing span, so
-/// that the log line that reports the failure includes them.
+/// Adds the group and the peer at which the current request failed to the request's tracing span.
+/// The log line that later reports the failure then includes them.
 pub(crate) fn record_failure(group: GroupId, peer: Option<NodeId>) {
     let span = Span::current();
     span.record("shard", group.0);
@@ -218,8 +218,8 @@ impl PeerClient {
         self.forward_in_term(to, group, 0, command)
     }
 
-    /// Like [`PeerClient::forward`], but the receiver accepts the command only in `term`, unless
-    /// that is 0.
+    /// Like [`PeerClient::forward`], but the receiver accepts the command only in the Raft term
+    /// `term`. If `term` is 0, it accepts the command in any term.
     pub(crate) fn forward_in_term(
         &self,
         to: u64,

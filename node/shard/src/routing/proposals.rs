@@ -7,8 +7,8 @@ use proto::{Problem, ProblemCode};
 use super::router::{Certainty, RouteError, Router};
 use crate::problems;
 
-/// Most attempts while the outcome stays unknown. Each is bounded by the router's timeout; further
-/// retries are left to the client.
+/// Maximum number of attempts while the outcome stays unknown. Each attempt is bounded by the
+/// router's timeout. Further retries are left to the client.
 const ATTEMPTS_MAX: usize = 2;
 
 /// The outcome of a proposal.

@@ -38,7 +38,8 @@ const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a replica that is behind is checked.
 pub(crate) const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// How long a replica may be behind before another is read instead.
+/// How long a read waits for a replica that is behind to catch up. After that, another replica is
+/// read instead.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The header that precedes an encoded request.
@@ -114,7 +115,8 @@ impl RemoteShards {
         &self.local
     }
 
-    /// Returns the reachable other nodes that serve `group`, its current source first.
+    /// Returns the other nodes that serve `group` and are reachable. The group's current source
+    /// comes first.
     pub fn candidates(&self, group: GroupId) -> Vec<NodeId> {
         let mut nodes = self.owners.serving_replicas(group);
         let source = self.sources.lock().get(&group).copied();
@@ -265,8 +267,8 @@ impl RemoteShards {
         };
         cost::charge_cpu(cpu_time);
         let served = GroupId(served);
-        // The answer comes from a new group that is not yet in this node's cluster config.
-        // Accepting it would route later reads to a group whose replicas are unknown.
+        // Reject the answer if it comes from a new group that is not yet in this node's cluster
+        // config. Accepting it would route later reads to a group whose replicas are unknown.
         if self.owners.serving_replicas(served).is_empty() {
             return Ok(None);
         }

@@ -108,7 +108,7 @@ impl RemoteReports {
     }
 }
 
-/// Asks for the status of those of `groups` that the receiver runs.
+/// A request for the status of `groups`. The receiver reports on those groups that it runs.
 #[derive(Serialize, Deserialize)]
 struct StatusRequest {
     groups: BTreeSet<GroupId>,
@@ -140,7 +140,7 @@ pub(crate) async fn fetch(
     peers.request(node, &request, REQUEST_TIMEOUT).await.unwrap_or_default()
 }
 
-/// Asks about each of `replicas`, with one concurrent request per node.
+/// Fetches the status of each of `replicas`. Sends one request to each node, all concurrently.
 pub async fn fetch_all(peers: &PeerClient, replicas: Vec<(NodeId, GroupId)>) -> Vec<ReplicaStatus> {
     let mut by_node: BTreeMap<NodeId, BTreeSet<GroupId>> = BTreeMap::new();
     for (node, group) in replicas {

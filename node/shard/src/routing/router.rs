@@ -37,8 +37,10 @@ pub use receipts::Receipt;
 use receipts::ReceiptQueue;
 
 /// If the state machine refuses a command, its proposer is charged this many times the usual
-/// amount. Every replica still writes a refused command to its log, but no storage quota limits
-/// such commands.
+/// amount.
+///
+/// The higher charge is needed because every replica still writes a refused command to its log, and
+/// no storage quota limits such commands.
 const REFUSED_COMMAND_WEIGHT: usize = 16;
 /// The bytes that the proposer is charged for each member that its command adds.
 ///
@@ -103,8 +105,8 @@ impl RouteError {
         match self {
             Self::Overloaded { retry_after } | Self::Unavailable { retry_after } => *retry_after,
             Self::DiskFull { .. } => LOW_DISK_RETRY_DELAY,
-            // The delay is long because only an operator can fix a damaged row, and each attempt
-            // makes the shard drop its caches.
+            // The delay is long for two reasons: only an operator can fix a damaged row, and each
+            // attempt makes the shard drop its caches.
             Self::Unreadable => Duration::from_secs(2),
             Self::Unknown | Self::Stopped => Duration::from_millis(50),
         }
@@ -114,7 +116,8 @@ impl RouteError {
 /// The future outcome of a routed command.
 pub type OutcomeFuture = BoxFuture<'static, Result<Outcome, RouteError>>;
 
-/// The future result of each receipt of a command, with the CPU time to charge for applying it.
+/// A future with the result of each receipt in a batched command. Each result comes with the CPU
+/// time to charge for applying that receipt.
 pub type ReceiptResults = BoxFuture<'static, Vec<Result<(Outcome, Duration), RouteError>>>;
 
 /// The implementation behind a [`Router`]: [`RaftRouter`] in production, fakes in tests.
@@ -176,8 +179,8 @@ pub trait RouterBackend: Send + Sync + 'static {
 
     /// Returns the exclusive end of the slot range of the shard that owns `slot`.
     ///
-    /// If it is called after a read barrier on `slot`, the barrier covered all slots up to that
-    /// end, even if the shard was split.
+    /// A caller that has just completed a read barrier on `slot` can rely on the result: the
+    /// barrier covered all slots from `slot` up to that end, even if the shard was split.
     fn shard_end(&self, slot: u16) -> u16 {
         let _ = slot;
         chat::SLOTS
@@ -308,7 +311,8 @@ impl Router {
     }
 }
 
-/// Charges a submitted command of this many `bytes` to the current task's payer, if it has one.
+/// Charges a submitted command of this many `bytes` to the current task's payer, the party on whose
+/// behalf the task runs. Charges nothing if there is no payer.
 fn charge_command(bytes: usize, outcome: OutcomeFuture) -> OutcomeFuture {
     let Some(budget) = cost::current_budget() else { return outcome };
     budget.charge_log(bytes);

@@ -1,10 +1,12 @@
 //! Keeps conversation lists correct in the way that version 0.2 did. A cluster needs this below
 //! feature level 3 (decision 0096).
 //!
-//! Version 0.2 did not wake list entries. A changed conversation was marked as *active* with one
-//! row, and a request asked every shard for the user's active conversations. This module writes
-//! those rows, and keeps the in-memory index that answers such requests. The index may have extra
-//! entries, such as a member who has left, but never lacks one.
+//! Newer versions *wake* the members' list entries when a conversation changes, which tells the
+//! entries that their summaries are out of date. Version 0.2 did not. Instead, it wrote one row
+//! that marked the changed conversation as *active*, and a request asked every shard for the user's
+//! active conversations. This module writes those rows, and keeps the in-memory index that answers
+//! such requests. The index may have extra entries, such as a member who has left, but never lacks
+//! one.
 //!
 //! From level 3 on, the next command of a conversation removes its mark and wakes its list entries
 //! instead (`super::dormancy`). `crate::read::conversation_lists::activity_0_2` sends such a
@@ -107,7 +109,8 @@ fn read_mark(
     read_current_row(tables, pending, &keys::activity(id), row::decode_activity)
 }
 
-/// The active conversations of one replica, by member. It is derived from the marks.
+/// An in-memory index of one replica's active conversations, by member. It is derived from the rows
+/// that mark conversations as active.
 #[derive(Default)]
 pub(crate) struct ActiveIndex {
     state: Mutex<IndexState>,
@@ -179,8 +182,9 @@ impl ActiveIndex {
     ) -> Result<(), StoreError> {
         let members = reader.members(id)?.keys().map(UserHash::new).collect();
         let mut state = self.state.lock();
-        // Hold the lock from the check of the row until the insert. If a batch deletes the row
-        // after the check, it will then find the conversation in the index and remove it.
+        // Keep the index locked between checking that the conversation's activity row exists and
+        // inserting the conversation. If an apply batch deletes the row after the check, that batch
+        // will then find the conversation in the index and remove it.
         if reader.activity(id)?.is_some() {
             state.insert(id, members);
         }

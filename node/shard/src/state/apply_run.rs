@@ -1,5 +1,8 @@
-//! Applies the commands of a batch one at a time, so that applying can pause between any two of
-//! them and resume on another thread. Nothing is visible before the whole batch is written.
+//! Applies the commands of a batch of log entries one at a time. The work can therefore pause
+//! between any two commands, and resume on another thread. An *apply run* holds the progress of
+//! that work.
+//!
+//! No effect of a command is visible before the whole batch is written.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -38,9 +41,11 @@ pub(super) struct OpenEntry {
 }
 
 impl OpenEntry {
-    /// An entry or a command that cannot be decoded is fatal. A node of this cluster proposed it, so
-    /// either its bytes are corrupt or this node is too old to follow the log, and guessing would
-    /// make the replica diverge.
+    /// Decodes a committed log entry.
+    ///
+    /// Failing to decode the entry or one of its commands is fatal. A node of this cluster proposed
+    /// the entry, so either its bytes are corrupt or this node is too old to follow the log.
+    /// Guessing at its meaning would make the replica diverge.
     pub(super) fn decode(entry: CommittedEntry) -> Result<Self, FatalError> {
         let CommittedEntry { position, payload, wants_outcomes, .. } = entry;
         let is_skipped = planted::bug(planted::Bug::FollowerSkipsEntries)
@@ -74,14 +79,15 @@ pub(super) struct ApplyRun {
     /// The partly applied entry, if the run has paused in the middle of one.
     pub(super) paused: Option<OpenEntry>,
     pub(super) pending: PendingBatch,
-    /// Whether a proposer waits for any of the entries. If so, it must be charged for their cost.
+    /// Whether a proposer is waiting for the result of any of the log entries. If so, that proposer
+    /// must be charged for the cost of applying them.
     pub(super) has_proposer: bool,
     pub(super) cpu_time: Duration,
     /// The total time that the commands have taken so far, and the time at which the last one
     /// ended.
     elapsed: Duration,
     now: Instant,
-    /// The current thread's count of table file reads at the time that it took over the run.
+    /// How many reads of table files the current thread had made when it took over this run.
     pub(super) file_reads_before: u64,
     responses: Vec<Vec<Response>>,
     /// The commands to skip, because they need a row that was lost to damage.
@@ -111,15 +117,16 @@ impl ApplyRun {
         }
     }
 
-    /// Returns whether a command on the current thread has missed the caches.
+    /// Returns whether a command has missed the caches and read a table file since the current
+    /// thread took over this run.
     pub(super) fn has_read_files(&self) -> bool {
         file_reads_of_this_thread() != self.file_reads_before
     }
 
-    /// Applies the rest of `entry`.
+    /// Applies the remaining commands of `entry`.
     ///
-    /// With a `time_slice`, it pauses once the run has used up that time or has read a file. It
-    /// also pauses before a command that may be slow by itself.
+    /// With a `time_slice`, the run pauses once it has used up that time or has read a file. It
+    /// then also pauses before any single command that may be slow.
     pub(super) fn apply_entry(
         &mut self,
         executor: &mut CommandExecutor,

@@ -67,7 +67,8 @@ impl CommandExecutor {
         let name_bytes = state.as_ref().map_or(0, |asset| asset.name.len());
         let applied = chat::apply_asset(&mut state, at, command);
         if state.is_none() {
-            // A file name must be erased from the disk, like the text of a deleted message.
+            // The asset no longer exists. Count its file name as erased content, because the name
+            // must be erased from the disk like the text of a deleted message.
             pending.erased_bytes += name_bytes as u64;
         }
         pending.is_no_op = !applied.changed;

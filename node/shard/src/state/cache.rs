@@ -16,8 +16,9 @@ const ROW_BYTES: u64 = 400;
 /// The default cache size, for a state machine that is not configured with one, such as one that
 /// replays a backup.
 pub(super) const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
-/// Number of entries that are never evicted, whatever their size. Otherwise the largest groups and
-/// the users with the longest conversation lists would be reloaded for every command.
+/// The number of entries that the cache always keeps, whatever their size. Without this minimum,
+/// the largest groups and the users with the longest conversation lists would be reloaded for every
+/// command.
 const ENTRIES_MIN: usize = 4;
 
 /// Returns the capacities, in rows, of a shard's conversation cache and user cache, given that all

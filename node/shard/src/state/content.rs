@@ -104,16 +104,18 @@ impl ContentWriter<'_> {
         Ok(())
     }
 
-    /// Returns which row holds the current text of a message with this patch: the message itself or
-    /// one of its edits. That row will keep the text, so other rows can refer to it.
+    /// Returns which row holds the current text of the message that `patch` belongs to: the
+    /// message's own row, or the row of one of its edits.
+    ///
+    /// The text stays in that row, so other rows can refer to it.
     fn text_source(&self, patch: &MessagePatch) -> Result<TextSource, FatalError> {
         let Some(last) = patch.edits.last() else { return Ok(TextSource::Message) };
         let stored = read_change(self.tables, self.pending, self.id, *last)?;
         Ok(stored.text_source.unwrap_or(TextSource::Edit(*last)))
     }
 
-    /// Removes the edited fields from `after`, and writes each one that differs from `before` to
-    /// its own row.
+    /// Moves the edited fields out of the patch `after`, because each such field is stored in its
+    /// own row. Writes only the rows of the fields that differ from the patch `before`.
     fn write_edited_fields(
         &mut self,
         seq: Seq,
@@ -140,7 +142,8 @@ impl ContentWriter<'_> {
         for original in originals {
             let seq = original.message.seq;
             self.pending.remove_message(&original.message);
-            // Most messages have no patch, and deleting a missing row would still leave a tombstone.
+            // Delete the patch row only if it exists. Most messages have no patch, and deleting a
+            // missing row would still leave a tombstone.
             let key = keys::patch(self.id, seq);
             if self.tables.get(&key)?.is_some() {
                 self.pending.uncached_rows.insert(key, None);

@@ -4,8 +4,8 @@
 use raft::FatalError;
 use store::tables::Tables;
 
-/// The most attempts. Each failed attempt discovers at least one damaged file, which later attempts
-/// do not hit again.
+/// The maximum number of attempts. Each failed attempt discovers at least one damaged file, which
+/// later attempts do not hit again.
 const ATTEMPTS_MAX: usize = 1000;
 
 /// Runs `work`, and runs it again whenever it fails on a damaged block that had not been found

@@ -57,8 +57,9 @@ pub(super) fn private_to(applied: &ApplyResult) -> Option<&UserId> {
     else {
         return applied.writes.private.as_ref().map(|(user, _)| user);
     };
-    // Unreadable ranges need no check of their own. Other members see such a range only once the
-    // user's public read position has passed it.
+    // A change to the user's unreadable ranges (messages that they could not decrypt) needs no
+    // separate check. Other members see such a range only once the user's public read position has
+    // passed it, and that position is compared here.
     let is_private = progress_before.delivered == progress_after.delivered
         && progress_before.public_read == progress_after.public_read;
     is_private.then_some(user)
@@ -76,8 +77,8 @@ pub(super) struct Dormancy<'a> {
 }
 
 impl Dormancy<'_> {
-    /// Wakes the entries whose summaries a command may have made out of date. `is_new` means that
-    /// the command has created the conversation.
+    /// Called after a command is applied. Wakes the list entries whose summaries the command may
+    /// have made out of date. `is_new` means that the command has created the conversation.
     pub(super) fn record_command(
         mut self,
         applied: &ApplyResult,
@@ -87,8 +88,9 @@ impl Dormancy<'_> {
             return Ok(());
         };
         let writes = &applied.writes;
-        // A cursor is also written when an ended device is removed. That moves no position, so it
-        // does not count as a confirmation.
+        // `writes.cursor` is also set when the command removes the cursor of a device whose session
+        // has ended. That moves no delivered or read position, so it does not count as a
+        // confirmation.
         let has_confirmed = writes.cursor.is_some_and(|device| state.cursors.contains_key(&device));
         let has_changed = writes.head
             || writes.group_custom.is_some()
@@ -107,8 +109,9 @@ impl Dormancy<'_> {
         Ok(())
     }
 
-    /// Applies a [`proto::Command::MarkDormant`]. The command is refused unless the conversation's
-    /// next change is certain to wake the member's list entry.
+    /// Applies a [`proto::Command::MarkDormant`], which records `member` as a dormant member.
+    /// Refuses the command unless the conversation's next change is certain to wake that member's
+    /// list entry.
     pub(super) fn mark_dormant(mut self, member: &UserId) -> Result<Outcome, FatalError> {
         let is_member =
             self.cached.state.as_ref().is_some_and(|it| it.members.contains_key(member));
@@ -154,9 +157,9 @@ impl Dormancy<'_> {
             OutboxOp::RemoveFromList { user, .. } => Some(user.clone()),
             _ => None,
         });
-        // A private change wakes only the entry of the user who made it. If a read with hidden
-        // receipts woke the entries of other members, their lists would reveal when the read
-        // happened.
+        // A private change (one that no other member can see) wakes only the list entry of the user
+        // who made it. Suppose that Ann hides her read receipts and reads a message. If that woke
+        // Ben's entry, his list would reveal when she read it.
         let mut only = private_to(applied).map(UserHash::new);
         if let (Some(dormant), Some(reader)) = (&self.cached.dormant, only)
             && !dormant.contains(&reader)
@@ -188,8 +191,9 @@ impl Dormancy<'_> {
 
     /// Puts a wake for each of `users` in the outbox, and lists them in the command's response.
     fn wake(&mut self, users: Vec<UserId>) {
-        // The outbox number alone would not be a unique id, because a split or a recovery can reuse
-        // it. Combine it with the time: that pair is never reused.
+        // The wake needs a unique id. The number of the next outbox item is not enough, because a
+        // split or a recovery can reuse that number. Combine the number with the time: that pair is
+        // never reused.
         let id = WakeId((self.at.0 << 20) ^ self.outbox.next);
         let conversation = self.id;
         let item =

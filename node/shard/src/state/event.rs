@@ -24,9 +24,10 @@ pub enum ShardEvent {
         /// The conversation's members.
         audience: Arc<Audience>,
     },
-    /// The furthest cursor among a user's devices advanced, or the user left, so that receipts no
-    /// longer wait for them. Not emitted for a device that only catches up with the user's other
-    /// devices.
+    /// The furthest cursor among a user's devices advanced.
+    ///
+    /// Also emitted when the user left the conversation, because its receipts then no longer wait
+    /// for that user. Not emitted for a device that only catches up with the user's other devices.
     Cursors {
         /// The conversation.
         conversation: ConversationId,
@@ -145,8 +146,8 @@ pub struct Audience {
 }
 
 impl Audience {
-    /// Clamps a cursor move of `user` to the seq at which they joined. Receipts for earlier
-    /// messages do not depend on this member, so that part of the move is not reported.
+    /// Returns the cursor move `from`..`to` of `user` without the part that lies before the seq at
+    /// which the user joined. Receipts for messages before that seq do not depend on this member.
     pub fn clamp_to_join(&self, user: &UserId, from: Seq, to: Seq) -> (Seq, Seq) {
         let joined_at = self.members.get(user).map_or(Seq(0), |member| member.joined_at);
         (from.max(joined_at), to.max(joined_at))
@@ -204,7 +205,7 @@ pub trait ShardListener: Send + Sync {
     }
 
     /// Called once all events up to log `index` have been published. `conversations` are those that
-    /// the last batch changed, other than by private changes.
+    /// the last batch changed. Changes that only one user can see do not count here.
     fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
         let _ = (group, index, conversations);
     }

@@ -40,8 +40,8 @@ pub(super) struct CachedConversation {
     /// See [`proto::keys::Key::DormantMembers`].
     pub(super) dormant: Option<BTreeSet<UserHash>>,
     pub(super) recent_wake: Option<RecentWake>,
-    /// Whether the conversation is known to be marked as [`proto::row::Activity::Active`], as
-    /// version 0.2 marks changed conversations.
+    /// Whether the conversation is known to be marked as [`proto::row::Activity::Active`]. Version
+    /// 0.2 puts that mark on conversations that have changed.
     pub(super) is_active: bool,
     /// Built when an event first needs it; invalidated when the members or the group name change.
     audience: Option<Arc<Audience>>,
@@ -255,7 +255,8 @@ impl CommandExecutor {
                 break;
             }
         }
-        // `is_no_op` reflects only the last message, and earlier ones may have had an effect.
+        // Never report this command as having had no effect. `is_no_op` reflects only the last
+        // message that was applied, and the earlier messages may have had an effect.
         pending.is_no_op = false;
         Ok(outcome)
     }
@@ -287,9 +288,9 @@ impl CommandExecutor {
         }
         let expired_before = cached.state.as_ref().map(|it| it.head.expired).unwrap_or_default();
         let members_before = cached.state.as_ref().map(|state| state.members.len());
-        // An edit that was converted from version 0.1 does not update the mentions in the unread
-        // index (see below), because the conversion builds that index from the messages as they
-        // were originally sent.
+        // Detect an edit that was converted from version 0.1. Such an edit must not update the
+        // mentions in the unread index (see below), because the conversion builds that index from
+        // the messages as they were originally sent.
         let is_of_0_1 = matches!(&command, Command::Change(change)
             if matches!(&change.op, chat::MessageOp::Edit(edit) if edit.stores_unchanged));
         let mut applied = chat::apply(&mut cached.state, id, at, command, &prefetched);
@@ -506,8 +507,8 @@ fn record_avatar(user: &UserId, command: &UserCommand, pending: &mut PendingBatc
     pending.erased_bytes += 1;
 }
 
-/// Removes the adder from `AddToList` items, so that the outbox is identical to that of a replica
-/// that runs version 0.2.
+/// Removes `adder` (who added the user to the conversation) from `AddToList` items. This makes the
+/// outbox identical to that of a replica that runs version 0.2.
 fn drop_adders(outbox: &mut [chat::OutboxOp]) {
     for op in outbox {
         if let chat::OutboxOp::AddToList { adder, .. } = op {
@@ -524,8 +525,9 @@ fn record_cleanup(
     applied: &chat::UserApplyResult,
     pending: &mut PendingBatch,
 ) {
-    // Record a conversation that is not in the user's list, so that the cleanup worker can find it.
-    // This includes one whose `AddToList` was refused, because the user is still a member of it.
+    // The cleanup worker must also find the user's conversations that are not in their conversation
+    // list, so record those separately. This includes a conversation whose `AddToList` was refused,
+    // because the user is a member of it despite the refusal.
     if let UserCommand::AddToList { conversation, .. }
     | UserCommand::RecordParticipation { conversation }
     | UserCommand::RemoveFromList { conversation, .. } = command
@@ -549,8 +551,11 @@ pub(super) fn record_pending_cleanup(id: &UserId, user: &User, pending: &mut Pen
     pending.events.extend(user.cleanup.is_pending().then_some(event));
 }
 
-/// If a message has ended its sender's passive membership, triggers a new check of who may watch
-/// that sender's presence.
+/// Triggers a new check of who may watch the sender's presence, if a message has ended the sender's
+/// passive membership.
+///
+/// A passive member was added by another user and has not written since. Such a membership does not
+/// reveal their presence.
 fn record_end_of_passivity(applied: &chat::ApplyResult, pending: &mut PendingBatch) {
     if let Some(message) = &applied.writes.message
         && !applied.writes.members.is_empty()
@@ -562,7 +567,8 @@ fn record_end_of_passivity(applied: &chat::ApplyResult, pending: &mut PendingBat
     }
 }
 
-/// Returns whether a command may have left `user` with a notification to commit, send or correct.
+/// Returns whether, after a command, `user` may have a push notification that still has to be
+/// committed, sent or corrected.
 fn affects_pushes(user: &User, applied: &chat::UserApplyResult) -> bool {
     let may_need_push = |entry: &chat::ConversationListEntry| {
         entry.is_live() || entry.summary.is_some_and(|summary| entry.notified < summary.last_seq)
@@ -578,8 +584,8 @@ fn affects_pushes(user: &User, applied: &chat::UserApplyResult) -> bool {
             || matches!(applied.event, Some(chat::UserEvent::StateChanged { .. })))
 }
 
-/// Returns whether the newest message is the conversation's only unexpired one, or the first one in
-/// its open retention span (the messages under the current retention period).
+/// Returns whether the conversation's newest message is its only unexpired message, or the first
+/// message that was sent under the current retention period (the open retention span).
 fn is_first_unexpired(head: &chat::ConversationHead) -> bool {
     let open_span = head.retention_spans.last().filter(|span| span.up_to.is_none());
     head.expired.next() == head.last_seq

@@ -23,7 +23,8 @@ use super::load::corrupt_row;
 use super::pending_batch::PendingBatch;
 use super::reader::ShardReader;
 
-/// Most rows that one command trims, so that messages do not wait long behind it.
+/// The most rows that one command trims from the feed. The limit keeps a trim from holding up the
+/// messages that follow it in the log.
 const TRIM_ROWS_MAX: usize = if cfg!(test) { 4 } else { 256 };
 
 /// What one apply batch changes in the feed and the webhooks.
@@ -65,7 +66,8 @@ impl CommandExecutor {
         pending.feed.rows.insert(self.feed.last, row::encode_feed(&row));
     }
 
-    /// Deletes up to [`TRIM_ROWS_MAX`] of the oldest rows, as long as they are from before `before`.
+    /// Trims the feed: deletes up to [`TRIM_ROWS_MAX`] of its oldest rows. Only rows that are older
+    /// than the time `before` are deleted.
     pub(super) fn apply_trim_feed(
         &mut self,
         at: Timestamp,

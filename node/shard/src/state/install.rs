@@ -105,8 +105,9 @@ impl<'a> SnapshotInstaller<'a> {
     /// Stages the key ranges of a partial snapshot.
     pub(super) fn stage_ranges(&self, ranges: Vec<KeyRange>) -> Result<(), FatalError> {
         let mut writer = BatchWriter::new(self.tables);
-        // Always add one empty range. It marks the snapshot as partial even if `ranges` is empty
-        // because nothing differs.
+        // Always stage one extra, empty key range. A snapshot is recognized as partial by having
+        // staged ranges, and `ranges` itself is empty if the snapshot does not differ from this
+        // replica's rows.
         for KeyRange { start, end } in ranges.into_iter().chain([KeyRange::new("", "")]) {
             writer.put(self.staged_range_key(&start), end);
         }
@@ -149,8 +150,9 @@ impl<'a> SnapshotInstaller<'a> {
         let applied_key = keys::applied(self.group);
         let mut row = self.tables.get(&keys::staging(self.group, &applied_key))?;
         if row.is_none() && self.tables.get(&self.staged_range_key(&[]))?.is_some() {
-            // A partial snapshot omits the applied-state row if it was taken at the entry that this
-            // replica applied last, because the row is then unchanged. Use the stored row.
+            // A partial snapshot omits the applied-state row if that row is unchanged. This happens
+            // when the snapshot was taken at the log entry that this replica applied last. In that
+            // case, use this replica's own row.
             row = self.tables.get(&applied_key)?;
         }
         let Some(row) = row else {
@@ -200,9 +202,9 @@ impl<'a> SnapshotInstaller<'a> {
             return Ok(owned.iter().try_for_each(|range| self.tables.mark_lost(range))?);
         }
         if is_initial {
-            // In an initial installation, the rows that are already in the slots came from this
-            // snapshot. They are not old state, so leave the slots' range out of the ranges to
-            // replace.
+            // An initial installation (the first snapshot of an empty replica) writes its messages
+            // directly into the slots. The rows there thus came from this snapshot and are not old
+            // state, so remove the slots' key range from the ranges to replace.
             owned.remove(0);
         }
         let replaced = match self.staged_ranges()? {
@@ -284,7 +286,8 @@ impl<'a> SnapshotInstaller<'a> {
         writer.write()
     }
 
-    /// Moves the staged changes of some conversations, each from the given number on.
+    /// Moves staged change rows (edits, reactions and so on) into place. `from` names the
+    /// conversations, and for each one the first change number to move.
     fn move_changes(
         &self,
         from: BTreeMap<ConversationId, ChangeNumber>,
@@ -368,9 +371,10 @@ impl<'a> BatchWriter<'a> {
         if is_full { self.write() } else { Ok(()) }
     }
 
-    /// Writes the batch, then flushes the tables if the next write would block. Otherwise another
-    /// thread, such as the one that sends heartbeats, could find the tables' buffer full and have
-    /// to wait.
+    /// Writes the batch, and then flushes the tables if the next write would block.
+    ///
+    /// Without the flush, another thread could find the tables' buffer full and have to wait. That
+    /// could be the thread that sends heartbeats.
     fn write(&mut self) -> Result<(), FatalError> {
         if self.batch.is_empty() {
             return Ok(());
@@ -462,8 +466,9 @@ impl AtomicUnit {
         match key {
             Key::Head(id)
             | Key::Member(id, _)
-            // A channel's member rows are written together with its head. If the new head were
-            // written first, a member who has been removed could still read all messages up to it.
+            // A channel's member rows are written together with its head row, which holds the last
+            // seq. If the new head were written first, a member who has been removed could still
+            // read all messages up to that seq.
             | Key::ChannelMember(id, _)
             | Key::ChannelAuthor(id, _)
             | Key::SenderState(id, _)

@@ -67,8 +67,8 @@ impl CommandExecutor {
         Ok(outcome)
     }
 
-    /// Removes the key backup of an account that has just been deleted. The cleanup pass that
-    /// follows every deletion purges the entries.
+    /// Removes the key backup of an account that has just been deleted. The backup's entries are
+    /// purged later, by the cleanup pass that follows every account deletion.
     pub(super) fn remove_key_backup(
         &self,
         id: &UserId,
@@ -93,7 +93,8 @@ impl CommandExecutor {
     }
 }
 
-/// Writes or deletes an entry whose row, if it exists, has `stored_bytes` of data.
+/// Writes a backup entry, or deletes it if `data` is `None`. `stored_bytes` is the size of the data
+/// in the entry's existing row, or `None` if there is no such row.
 fn write_entry(
     key: Bytes,
     data: Option<&[u8]>,

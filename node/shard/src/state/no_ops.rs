@@ -15,8 +15,10 @@ use raft::GroupId;
 
 use super::ShardListener;
 
-/// The most ranges that are kept per shard. Each takes 16 bytes. An archive segment is written
-/// after every 4 MiB of log, so this allows one range for every 64 bytes of log in a segment.
+/// The most ranges of no-op commands that are kept per shard.
+///
+/// Each takes 16 bytes. An archive segment is written after every 4 MiB of log, so the limit allows
+/// one range for every 64 bytes of a segment's log.
 const RANGES_MAX: usize = 1 << 16;
 
 /// Consecutive commands of one log entry that changed no row.
@@ -32,11 +34,11 @@ pub struct NoOpRange {
 pub struct NoOps(Arc<Mutex<BTreeMap<GroupId, VecDeque<NoOpRange>>>>);
 
 impl NoOps {
-    /// Removes the commands that are known to have had no effect from `payload`, the entry at
-    /// `index` of `group`.
+    /// Removes the commands that are known to have had no effect from a log entry. `payload` is the
+    /// entry at `index` in the log of `group`.
     ///
-    /// Applying the result gives the same rows as the original. Returns `None` if no command is
-    /// left.
+    /// Applying the returned entry gives the same rows as applying the original. Returns `None` if
+    /// no command is left.
     ///
     /// # Errors
     /// If `payload` is not a log entry.

@@ -137,13 +137,15 @@ pub fn copy_rows(
     Ok(())
 }
 
-/// Makes conversation lists consistent with conversations whose state is from a different point in
-/// time, after a restore or a merge of shards. `tables` must have every slot.
+/// Makes the users' conversation lists consistent with the conversations after a restore or a merge
+/// of shards. The two may then be from different points in time. `tables` must have every slot.
 ///
-/// If a dormant entry cannot be trusted, its conversation is marked as active, in the way that
-/// version 0.2 marks a changed conversation. This mark works at any feature level, and makes the
-/// running cluster wake the entries. If an entry refers to a position that its conversation has not
-/// reached, the entry is rewound.
+/// A dormant list entry relies on its stored summary of the conversation. If such an entry cannot
+/// be trusted, its conversation is marked as active, in the way that version 0.2 marks a changed
+/// conversation. This mark works at any feature level, and makes the running cluster wake the
+/// conversation's list entries.
+///
+/// If a list entry refers to a seq that its conversation has not reached, the entry is rewound.
 pub fn reconcile_lists(tables: &Arc<dyn Tables>) -> Result<(), StoreError> {
     let reader = ShardReader::new(Arc::clone(tables));
     for_each_outdated_conversation(&reader, |id| {
@@ -156,11 +158,11 @@ pub fn reconcile_lists(tables: &Arc<dyn Tables>) -> Result<(), StoreError> {
     tables.flush()
 }
 
-/// Like [`reconcile_lists`], for shards that continue their existing logs, each of which may have
-/// lost its last entries.
+/// Like [`reconcile_lists`], but for shards that continue their existing logs. Each of those logs
+/// may have lost its last entries.
 ///
-/// Returns the commands to append. `unapplied` are the commands that are in the logs but not yet
-/// applied to `tables`.
+/// Instead of changing rows, this function returns the commands to append to the logs. `unapplied`
+/// are the commands that are in the logs but not yet applied to `tables`.
 pub fn list_repairs(
     tables: &Arc<dyn Tables>,
     unapplied: impl IntoIterator<Item = proto::Command>,
@@ -192,9 +194,9 @@ pub fn list_repairs(
             _ => {}
         }
     }
-    // These conversations have changes that are not applied yet. Their log may record that the
-    // wakes for those changes were delivered, although the receiving shard has since lost them. So
-    // wake their dormant entries again.
+    // Wake the dormant list entries of the `changed` conversations, whose changes are not applied
+    // yet. Those changes cause wakes of their own, but the wakes may be gone: the conversation's
+    // log may record them as delivered, while the shard that received them has since lost them.
     for id in changed {
         if reader.dormant_members(id)?.is_none_or(|dormant| !dormant.is_empty()) {
             conversations.insert(id);
@@ -219,7 +221,8 @@ pub fn list_repairs(
     Ok(entries.into_iter().map(discard).chain(conversations.into_iter().map(activate)).collect())
 }
 
-/// Visits the conversations that have a dormant entry which cannot be trusted.
+/// Calls `visit` for each conversation that has a dormant list entry whose summary cannot be
+/// trusted.
 fn for_each_outdated_conversation(
     reader: &ShardReader,
     mut visit: impl FnMut(ConversationId) -> Result<(), StoreError>,
@@ -259,8 +262,8 @@ fn for_each_list_entry(
     Ok(())
 }
 
-/// Returns whether each dormant entry of a conversation has its current summary, and would be woken by
-/// its next change.
+/// Returns whether all dormant list entries of conversation `id` can be trusted: each has the
+/// conversation's current summary, and would be woken by the conversation's next change.
 fn are_dormant_entries_right(reader: &ShardReader, id: ConversationId) -> Result<bool, StoreError> {
     if reader.head(id)?.is_none_or(|head| head.is_channel()) {
         return Ok(true);
@@ -293,7 +296,8 @@ fn reconcile_entry(
     let mut batch = Batch::new();
     match reader.member(id, user)? {
         Some(member) => entry.joined = entry.joined.min(member.joined_change),
-        // The user is not a member, so no new summary would ever replace this one. Remove it.
+        // The user is not a member of the conversation, so the entry's summary would never be
+        // replaced by a newer one. Remove the summary.
         None if entry.summary.take().is_some() => {
             let mut head = reader.list_head(user)?;
             entry.is_woken = false;
@@ -336,8 +340,9 @@ pub fn apply_log(
 /// Durably makes the rows of `slots` the state of `group`, with `state` as its applied state.
 ///
 /// Unless `keeps_feed` is set, the event feed restarts at a number above any earlier event number.
-/// This is needed because a backup's feed may end before a split. The shard that was split off
-/// would then wait forever for the missing end of its parent's feed.
+/// The reason is that a split-off shard's feed waits for its parent's feed to reach the point of
+/// the split. In a backup, the parent's feed may end before that point, and the split-off shard
+/// would then wait forever.
 pub fn restart_at(
     tables: &dyn Tables,
     group: GroupId,
@@ -366,8 +371,10 @@ pub fn restart_at(
 /// a split. The rows of the slots stay where they are.
 ///
 /// For every group that is not in `shards`, its outbox is appended to that of the first shard, and
-/// its feed is deleted. No shard's feed waits for its parent's feed any more, because the parent's
-/// feed may end before the split.
+/// its event feed is deleted.
+///
+/// Each shard's feed also loses its link to the feed of its parent (the shard that it was split
+/// from). The parent's feed may end before the split, so the shard must not wait for it.
 pub fn assign_slots(
     tables: &dyn Tables,
     shards: &BTreeMap<GroupId, Range<u16>>,

@@ -224,7 +224,8 @@ impl Outbox {
                 in_flight.push(async move { (number, op, routed.await) });
             }
             let delivered = progress.delivered_up_to();
-            // Acknowledge items in bulk, because each acknowledgement costs a log entry.
+            // Propose one `OutboxDone` for many delivered items, because each `OutboxDone` costs a
+            // log entry.
             let is_full_batch = delivered >= current.counters.done + FIRST_ATTEMPTS_MAX as u64;
             if delivered > current.counters.done && (in_flight.is_empty() || is_full_batch) {
                 if propose_done(proto::encode_outbox_done(delivered)).await {
@@ -237,8 +238,8 @@ impl Outbox {
             }
             tokio::select! {
                 Some(first) = in_flight.next() => {
-                    // Handle all finished items at once. The items that replace them can then be
-                    // read in a single scan.
+                    // Also handle all other items that have finished by now. The next items can
+                    // then be read from the tables in a single scan, instead of one by one.
                     let others = std::iter::from_fn(|| in_flight.next().now_or_never().flatten());
                     for (number, op, result) in std::iter::once(first).chain(others) {
                         // Any outcome completes the item, even a refusal (unknown user, full block list).
@@ -357,19 +358,20 @@ impl Outbox {
         Ok(proto::encode_user_command(user, &command))
     }
 
-    /// Returns two change numbers: the change that added the user, and the last change as of which
-    /// the user was not a member. Each is 0 if there is no such change.
+    /// Returns two change numbers of the conversation: that of the change that added the user, and
+    /// that of the last change as of which the user was not a member. Each is 0 if there is no such
+    /// change.
     ///
-    /// For a channel, the numbers are membership epochs: the first is at or after the user's join,
-    /// and the second is before it.
+    /// For a channel, the numbers are membership epochs instead. The first is an epoch at or after
+    /// the user's join, and the second is an epoch before the join.
     fn membership_bounds(
         &self,
         user: &UserId,
         conversation: ConversationId,
     ) -> Result<(ChangeNumber, ChangeNumber), FatalError> {
         let unspecified = (ChangeNumber(0), ChangeNumber(0));
-        // Read the head before the member row. A user who is added between the two reads is then
-        // seen as a member.
+        // Read the conversation's head row before the member row. With this order, a user who is
+        // added between the two reads is seen as a member.
         let Some(head) = self.head(conversation)? else { return Ok(unspecified) };
         let last = head.invitation_epoch();
         if head.is_channel()
@@ -398,7 +400,8 @@ fn corrupt_row(error: proto::DecodeError) -> FatalError {
     FatalError::new(format!("corrupt row while reading the outbox: {error}"))
 }
 
-/// Logs a refused addition, which leaves a conversation missing from a member's list.
+/// Logs a refused `AddToList` item. Such a refusal leaves a conversation missing from a member's
+/// conversation list.
 fn report_refused_list_entry(op: &OutboxOp, outcome: &Outcome) {
     if let (OutboxOp::AddToList { user, conversation, .. }, Outcome::Refused(refusal)) =
         (op, outcome)

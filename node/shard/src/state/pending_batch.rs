@@ -41,9 +41,10 @@ pub(super) struct OutboxPosition {
 pub(super) struct PendingBatch {
     /// The log index of the entry that is being applied.
     pub(super) index: u64,
-    /// The feature level of that entry. It is 0 for any level below 3.
+    /// The feature level of the log entry that is being applied. It is 0 for any level below 3.
     pub(super) level: u32,
-    /// The list entries that the proposer of the current command should wake.
+    /// The conversation list entries that the proposer of the current command should wake, because
+    /// their summaries are out of date.
     pub(super) wake: Option<Arc<proto::Wake>>,
     /// The writes that are already encoded.
     encoded: Batch,
@@ -183,7 +184,8 @@ impl PendingBatch {
         if let Some(image) = &changed.group_avatar {
             let row = (!image.is_empty()).then(|| Bytes::copy_from_slice(image));
             self.uncached_rows.insert(keys::group_avatar(id), row);
-            // An earlier image must be erased from the disk, like the text of a deleted message.
+            // The group's previous avatar, if any, must be erased from the disk, like the text of a
+            // deleted message.
             self.erased_bytes += 1;
         }
         self.retention_changed.extend(changed.retention.then_some(id));
@@ -194,8 +196,10 @@ impl PendingBatch {
         *self.conversations.entry(id).or_default() |= changed.head;
     }
 
-    /// Records which of a large group's derived rows a command changed: the receipt summary, and
-    /// the progress in the member rows. The group had `members_before` members before the command.
+    /// Marks the derived rows of a large group as dirty if a command has affected them. These are
+    /// the group's receipt summary, and the member rows, which hold each member's progress.
+    ///
+    /// `members_before` is the group's member count before the command.
     pub(super) fn record_receipts(
         &mut self,
         id: ConversationId,
@@ -354,7 +358,7 @@ impl PendingBatch {
         self.users.insert(id.clone());
     }
 
-    /// Records that `user` was in a conversation that is not on their list.
+    /// Records that `user` was a member of a conversation that is not in their conversation list.
     pub(super) fn put_former_list_entry(&mut self, user: &UserId, conversation: ConversationId) {
         self.encoded.put(keys::former_list_entry(user, conversation), Bytes::new());
     }

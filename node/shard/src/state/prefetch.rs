@@ -33,7 +33,8 @@ pub(super) struct PrefetchResult {
     pub(super) prior_seq: Option<Seq>,
 }
 
-/// Prefetches the rows of `command`, except those of a message that it changes.
+/// Prefetches the rows that `command` needs. If the command changes a message, the rows of that
+/// message are not included.
 pub(super) fn for_command(
     tables: &dyn Tables,
     pending: &mut PendingBatch,
@@ -71,9 +72,10 @@ fn for_send(
     // The deduplication record need not be read for a device that has never sent to this
     // conversation, because it cannot have used the message id.
     let may_have_sent = state.is_some_and(|state| {
-        // A device without a sender state may still have sent messages, in two cases. Its session
-        // may have ended, which removes the state but leaves its message ids used. Or the
-        // conversation is a channel, which may keep the device's state in an author row.
+        // A device that is not in `sender_states` may still have sent messages, in two cases.
+        // First, the device's session may have ended. That removes its sender state, but its
+        // message ids stay used. Second, the conversation may be a channel, which can keep the
+        // device's sender state in a separate author row.
         state.sender_states.contains_key(&message.device)
             || state.member_histories.contains_key(&message.sender)
             || state.head.is_channel()
@@ -116,11 +118,12 @@ fn for_change(
     Ok(PrefetchResult { prefetched, dedup_key: Some(key), prior_seq: None })
 }
 
-/// Derives the deduplication record of the earlier change `prior`, which is a deletion, a pin or a
-/// reaction.
+/// Builds the deduplication record of the earlier change `prior` from the change itself. `prior` is
+/// a deletion, a pin or a reaction.
 ///
-/// If `prior` is a reaction whose text has been erased, the text cannot be compared with that of
-/// the `retried` command. The record then uses the retried text, so it matches any reaction.
+/// If `prior` is a reaction whose text has been erased, that text cannot be compared with the text
+/// of the `retried` command. The record then takes the text from `retried`, so a retry matches
+/// whatever its reaction is.
 fn derive_dedup_record(
     tables: &dyn Tables,
     pending: &PendingBatch,
@@ -181,7 +184,8 @@ fn for_expiry(
     })
 }
 
-/// Prefetches the departures and revoked invitations that a command needs; most need none.
+/// Prefetches the departures (records that a user left, was removed or is banned) and the revoked
+/// invitations that a command needs. Most commands need none.
 fn for_admission(
     tables: &dyn Tables,
     pending: &PendingBatch,

@@ -37,8 +37,8 @@ pub struct ShardReader {
     pub(crate) tables: Arc<dyn Tables>,
 }
 
-/// The row limit of the first scan of a conversation's state. A conversation without a receipt
-/// summary usually has fewer rows than this.
+/// The row limit for the first attempt to scan a conversation's state. A conversation that is too
+/// small to store a receipt summary usually has fewer rows than this.
 const SMALL_STATE_ROWS: usize = 128;
 
 impl ShardReader {
@@ -63,11 +63,12 @@ impl ShardReader {
         Ok(load::conversation(&*self.tables, id)?.state)
     }
 
-    /// Returns a conversation's view for `users`.
+    /// Returns a view of a conversation: its head and receipts, and the membership and progress of
+    /// `users`.
     ///
     /// For a large group, whatever its size, this reads three rows plus two for each user. For a
-    /// channel, it takes a bounded scan plus one row for each user. Any other conversation is
-    /// scanned whole.
+    /// channel, it takes a bounded scan plus one row for each user. For any other conversation, it
+    /// scans the whole state.
     pub fn view(
         &self,
         id: ConversationId,
@@ -104,11 +105,12 @@ impl ShardReader {
         conversation.map(|loaded| self.view_of(id, &loaded, users)).transpose()
     }
 
-    /// Returns a conversation's view for all its members. For a channel, the view has only the
-    /// owners and admins.
+    /// Returns a view of a conversation that covers all its members. For a channel, the view has
+    /// only the owners and admins.
     ///
-    /// If the conversation has a receipt summary, this reads the head once, and the summary and
-    /// member rows twice. Otherwise it reads the device rows too.
+    /// If the conversation stores a receipt summary, as large groups do, this reads the head once,
+    /// and the summary and the member rows twice. Otherwise it also reads the rows of the members'
+    /// devices.
     pub fn view_of_all_members(
         &self,
         id: ConversationId,
@@ -122,7 +124,8 @@ impl ShardReader {
         conversation.map(|loaded| self.view_of(id, &loaded, loaded.members.keys())).transpose()
     }
 
-    /// Returns the view of a loaded conversation. A channel costs one more row for each user.
+    /// Builds the view for `users` from a conversation that is already loaded. For a channel, this
+    /// reads one more row for each user.
     fn view_of<'a>(
         &self,
         id: ConversationId,
@@ -149,11 +152,11 @@ impl ShardReader {
         Ok(ConversationView::of_channel(head, rows))
     }
 
-    /// Reads a view from a group's receipt summary.
+    /// Builds a view from the receipt summary that a large group stores.
     ///
-    /// Returns `None` if there is no summary. It also returns `None` if one of the rows that
-    /// `read_members` reads has changed meanwhile, because that row may then be inconsistent with
-    /// the others.
+    /// Returns `None` if there is no summary. It also returns `None` if a member row changed while
+    /// the view was being read, because that row may then be inconsistent with the others.
+    /// `read_members` is called twice to detect this.
     fn stored_view(
         &self,
         id: ConversationId,
@@ -170,8 +173,8 @@ impl ShardReader {
         Ok(rows.map(|(head, receipts)| ConversationView { head, receipts, members }))
     }
 
-    /// Returns the claim on a user or group id, given in lowercase. The claim covers all ids that
-    /// differ from it only in letter case.
+    /// Returns the claim that reserves a user or group id. The id must be given in lowercase,
+    /// because one claim covers all ids that differ only in letter case.
     pub fn name_claim(&self, lowercase: &UserId) -> Result<Option<NameClaim>, StoreError> {
         self.read_row(&keys::name_claim(lowercase), row::decode_name_claim)
     }
@@ -219,7 +222,8 @@ impl ShardReader {
         Ok(if self.head(id)?.is_some_and(|head| !head.deleted) { rows } else { Vec::new() })
     }
 
-    /// Returns the first `limit` member rows of a channel after `after`, even if it was deleted.
+    /// Returns the first `limit` member rows of a channel after `after`, even if the channel was
+    /// deleted.
     pub fn channel_member_rows(
         &self,
         id: ConversationId,
@@ -255,7 +259,8 @@ impl ShardReader {
         self.read_row(&keys::sender_state(id, device), row::decode_sender_state)
     }
 
-    /// Returns a user's record, with the progress and message count of their removed devices.
+    /// Returns a conversation's record of `user`, which keeps the progress and the message count of
+    /// that user's removed devices.
     pub(crate) fn member_history(
         &self,
         id: ConversationId,

@@ -179,7 +179,8 @@ impl ShardStateMachine {
         self.executor.reset(counters, feed, slots.expect("a batch has started"));
     }
 
-    /// Continues `run`, and persists it unless it pauses. Without a `time_slice` it never pauses.
+    /// Continues applying the batch in `run`, and writes it to the tables unless the run pauses
+    /// first. Without a `time_slice`, the run never pauses.
     fn resume(
         &mut self,
         mut run: ApplyRun,
@@ -333,8 +334,9 @@ impl StateMachine for ShardStateMachine {
     }
 
     fn may_block(&self) -> bool {
-        // Applying a replica's first entries may block too: if an initial snapshot installation is
-        // unfinished, its rows must first be moved to the staging range.
+        // A replica that has not applied anything yet may also block. If its initial snapshot
+        // installation is unfinished, the snapshot's rows must be moved to the staging range before
+        // the first entries are applied.
         self.applied.position.is_none() || self.tables.would_block() || self.has_read_files
     }
 
@@ -353,8 +355,9 @@ impl StateMachine for ShardStateMachine {
         let mut unreadable = BTreeSet::new();
         let mut failed_before = None;
         loop {
-            // First let the tables turn any damaged blocks into lost ranges. Otherwise a command
-            // could be skipped because of a damaged block that held no rows that matter.
+            // Before each attempt, let the tables replace any damaged blocks with the key ranges
+            // that were lost. Otherwise a command could fail on a damaged block, and be skipped,
+            // although that block held no rows that matter.
             self.tables.lost_ranges()?;
             let mut run = ApplyRun::new(entries.clone());
             run.unreadable.clone_from(&unreadable);
@@ -422,8 +425,8 @@ impl StateMachine for ShardStateMachine {
         let index = self.applied.position.map_or(0, |position| position.index);
         self.listener.on_started(self.group, slots.clone(), index);
         // Record the new slots only now, after the listener has released the readers of the old
-        // slots. Once they are recorded, the rows of any slots that the snapshot lacks may be
-        // deleted.
+        // slots. The order matters because, once the new slots are recorded, the rows of any old
+        // slots that the snapshot lacks may be deleted.
         self.owners.hold(self.group, slots)?;
         Ok(())
     }

@@ -41,7 +41,8 @@ impl CacheWeight for PatchSummary {
     }
 }
 
-/// The parts of a stored message that a send with the same message id is compared with.
+/// The parts of a stored message that are needed to compare it with a later send that has the same
+/// message id.
 struct PriorSend {
     record: SendDedupRecord,
     mentions: BTreeSet<UserId>,
@@ -138,8 +139,8 @@ impl TargetCache {
         }
     }
 
-    /// Adds to `rows` the parts of message `seq` that a send with the same message id is compared
-    /// with. That message must exist.
+    /// Adds to `rows` the parts of message `seq` that are needed to compare it with a later send
+    /// that has the same message id. Message `seq` must exist.
     pub(super) fn prefetch_prior_send(
         &mut self,
         source: RowSource<'_>,

@@ -126,7 +126,8 @@ impl FakeCluster {
         }
     }
 
-    /// Adds `group<n>`, for each `n` in `numbers`, to the list of user `name`, as if others had added them.
+    /// Adds the group `group<n>`, for each `n` in `numbers`, to the conversation list of user
+    /// `name`, as if someone had added the user to those groups.
     pub fn add_groups(&self, name: &str, numbers: Range<usize>) {
         for number in numbers {
             let group = GroupId::parse(&format!("group{number}")).expect("valid");

@@ -25,10 +25,11 @@ pub enum InjectedFault {
     QueueFull,
     /// The command is applied, but its response is lost.
     ResponseLost,
-    /// The response is lost, and the given command is applied before the retry.
+    /// The submitted command's response is lost. The command in this variant is then applied before
+    /// the submitted one is retried.
     CommandBeforeRetry(ConversationId, Box<chat::Command>),
-    /// The given command commits just before this one. This node applies neither until the next
-    /// linearizable read.
+    /// The command in this variant commits just before the submitted command. This node applies
+    /// neither of them until the next linearizable read.
     AppliedLate(ConversationId, Box<chat::Command>),
 }
 

@@ -51,7 +51,8 @@ pub(super) fn is_due(cleanup: &Cleanup, now: Timestamp) -> bool {
         || cleanup.ended.values().any(|at| *at <= grace_cutoff(now))
 }
 
-/// Returns the cutoff time: for sessions that ended up to then, [`GRACE_MS`] has passed at `now`.
+/// Returns the time that lies [`GRACE_MS`] before `now`. For a session that ended at or before that
+/// time, the grace period is over.
 fn grace_cutoff(now: Timestamp) -> Timestamp {
     Timestamp(now.0.saturating_sub(GRACE_MS))
 }
@@ -62,8 +63,8 @@ impl CleanupWorker {
         let ended_up_to = grace_cutoff(self.clock.now());
         let Account { state, cleanup, .. } = self.current_account(user).await?;
         // Run the two steps independently, so that a failure in another shard cannot stop the purge
-        // of key backups. A discarded backup no longer counts against the quota, so only the purge
-        // limits the space that it takes.
+        // of key backups. The purge must not be held up: a discarded backup no longer counts
+        // against the quota, so nothing else limits the space that such backups take.
         let (visited, purged) = join(
             Box::pin(self.clean_up_content(user, state, cleanup.erase, ended_up_to)),
             Box::pin(self.purge_key_backups(user, state)),
@@ -263,7 +264,8 @@ impl CleanupWorker {
         Ok(())
     }
 
-    /// Proposes those of `removals` whose devices have had no session since `ended_up_to`.
+    /// Removes the user's ended devices from conversation `id`. Of the candidates in `removals`, it
+    /// proposes only those whose device has had no session since `ended_up_to`.
     async fn remove_ended_devices(
         &self,
         user: &UserId,
@@ -278,8 +280,8 @@ impl CleanupWorker {
         // Check the sessions again after a read barrier. A stale replica may not know a new device
         // yet, so that device would look ended.
         //
-        // Read the sessions before the list of ended devices. If a device's session ends between
-        // the two reads, one of them is then certain to find the device.
+        // Read the sessions first, and the list of ended devices second. With this order, a device
+        // whose session ends between the two reads is certain to be found by one of the reads.
         self.read_barrier(user).await?;
         self.retain_sessionless(user, &mut removals)?;
         let account = self.read_user_rows(user, |shard| shard.user(user))?;
@@ -289,8 +291,8 @@ impl CleanupWorker {
             .await
     }
 
-    /// Keeps only the removals of devices without a session. The backend's device never has a
-    /// session, but its removal is dropped too, so it is never removed.
+    /// Drops from `removals` every device that still has a session. Also drops the device through
+    /// which the backend acts as this user: it never has a session, but must not be removed.
     fn retain_sessionless(
         &self,
         user: &UserId,

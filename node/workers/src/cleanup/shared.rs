@@ -12,8 +12,8 @@ use shard::problems;
 use shard::read::query::{LocalShard, Query, QueryError, QueryServer, Shards};
 use shard::routing::proposals::{propose, require_accepted};
 
-/// How many changes are read at once. This is therefore also the most reactions that are erased at
-/// once.
+/// How many entries of a conversation's change log are read at once. Each reaction is one such
+/// entry, so this is also the most reactions that are erased at once.
 const CHANGES_PER_PAGE: usize = 128;
 
 /// Registers this module's queries with `server`, so that this node answers them for other nodes.
@@ -21,11 +21,12 @@ pub fn register_queries(server: &QueryServer) {
     server.register::<FindReactions>();
 }
 
-/// Prepares for `leaver` to leave group `id`.
+/// Before `leaver` leaves group `id`, makes sure that the group is not handed to a suspended or
+/// deleted user.
 ///
-/// If `leaver` is the last owner, the group's shard picks a successor, but it cannot know whether
-/// that user is suspended or deleted. If the successor would be such a user, this function makes
-/// the next active member an owner beforehand.
+/// If `leaver` is the last owner, the group's shard picks a successor. That shard cannot know
+/// whether the successor is suspended or deleted. If they are, this function makes the next active
+/// member an owner beforehand.
 ///
 /// # Errors
 /// A routing or storage error.

@@ -1,4 +1,5 @@
-//! Tests that dormant entries reduce the rows that a request reads, and that they stay correct.
+//! Tests that dormant entries of a conversation list reduce the number of rows that a request
+//! reads, and that those entries stay correct.
 
 use chat::{ConversationId, Outcome, Refusal, SummaryUpdate, UserCommand};
 use proto::{keys, row};

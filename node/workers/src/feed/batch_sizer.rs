@@ -1,9 +1,11 @@
 //! Decides how much to send to a webhook after a request to it has failed.
 //!
-//! Few endpoints say that a request was too large. Others time out, close the connection, or answer
-//! 400, 403 or 500, which they also do during an outage. The sender therefore has to guess the
-//! cause. Sending a smaller batch loses nothing, so it is tried soon. Omitting an event's content
-//! does lose data, so it happens only after a 413 or after repeated failures.
+//! When a request is too large, few endpoints say so. The others time out, close the connection, or
+//! answer 400, 403 or 500, and they do the same during an outage. The sender therefore has to guess
+//! the cause.
+//!
+//! Sending a smaller batch loses nothing, so the sender tries that soon. Omitting an event's
+//! content does lose data, so the sender does that only after a 413 or after repeated failures.
 
 use transport::outgoing::{Error, Response};
 
@@ -16,8 +18,10 @@ const FAILURES_TO_SHRINK: u32 = 3;
 /// An event of up to this size counts as small. No common server or firewall limits requests to
 /// less than this.
 const SMALL_EVENT_BYTES: usize = 8000;
-/// After a small event has failed this many times, its content is assumed to be the cause, such as
-/// a NUL character that the endpoint's database refuses. These attempts take about a minute.
+/// After a small event has failed this many times, its content is assumed to be the cause.
+///
+/// For example, it may have a NUL character that the endpoint's database refuses. This many
+/// attempts take about a minute.
 const SMALL_EVENT_FAILURES: u32 = 8;
 
 /// What the failure of a request indicates about whether its body was too large.
@@ -63,8 +67,8 @@ pub(super) enum Retry {
 pub(super) struct BatchSizer {
     bytes_max: usize,
     successes: u32,
-    /// How many batches of several events have failed since the last success, in a way that the
-    /// body may have caused.
+    /// How many batches with more than one event have failed since the last success. Only failures
+    /// that the request body may have caused are counted.
     batch_failures: u32,
     /// Like `batch_failures`, for batches that have only one event.
     event_failures: u32,

@@ -150,7 +150,8 @@ pub(super) async fn next_events(
     Ok(events)
 }
 
-/// Returns whether every event that precedes the split which created `child` has been taken.
+/// Returns whether the events of the shard `child` may be served yet. That is the case once all of
+/// its parent's events from before the split have been taken.
 fn has_passed_split(streams: &[ShardStream<'_>], child: &ShardFeed, query: &PageQuery<'_>) -> bool {
     let Some((parent, split_after)) = child.bounds.parent else { return true };
     if planted::bug(planted::Bug::FeedOmitsNewShards) {
@@ -158,8 +159,9 @@ fn has_passed_split(streams: &[ShardStream<'_>], child: &ShardFeed, query: &Page
     }
     match streams.iter().find(|stream| stream.feed.group == parent) {
         Some(stream) => stream.is_unblocked && stream.position >= split_after,
-        // The parent is missing from `feeds`, so use its position in the cursor. A position above 0
-        // also proves that the parent itself was no longer waiting for its own parent.
+        // The parent is missing from `feeds`, so use its position in the cursor. The parent may
+        // itself be waiting for its own parent's events. Require a position of at least 1, because
+        // an event served from the parent proves that this wait is over.
         None => query.after.position(parent) >= split_after.max(1),
     }
 }

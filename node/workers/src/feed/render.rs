@@ -34,8 +34,8 @@ const READ_AHEAD_MAX: u64 = 64;
 /// The limit on the bytes of messages that have been read ahead. As long as that many are buffered,
 /// further messages are read one by one.
 const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
-/// A batch or page ends once the receipts that were read for it cover this many members. This
-/// limits its memory and work.
+/// Rendering loads the receipts of the events' conversations. A batch or page ends once those
+/// receipts cover this many members in total, which limits its memory and work.
 const LOADED_MEMBERS_MAX: usize = 100_000;
 /// Most events in one query.
 const BATCH_EVENTS_MAX: usize = 1024;
@@ -136,7 +136,8 @@ pub(super) fn without_content(event: &str) -> Option<String> {
     Some(event.to_string())
 }
 
-/// The events that have yet to be added to a page, by the shard that has their subject.
+/// The events that have yet to be added to a page. There is one queue for each shard that holds
+/// some of their subjects.
 #[derive(Default)]
 struct RenderQueues<'a> {
     by_shard: BTreeMap<Option<usize>, RenderQueue<'a>>,
@@ -238,7 +239,8 @@ impl Query for RenderEvents {
 struct LoadedConversation {
     kind: ConversationKind,
     is_channel: bool,
-    /// The messages up to this one have expired, or are about to because their group was deleted.
+    /// The messages up to this seq have expired, or are about to expire because their group was
+    /// deleted.
     expired: Seq,
     has_patches: bool,
     retention: Option<chat::Retention>,

@@ -19,8 +19,8 @@ use super::EventFeed;
 /// The shortest time between two checks for a waiting reader. Checking after every log entry would
 /// be wasteful, because most entries have no events.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// How long a request waits at a replica. The wait must end before the sending node gives up on
-/// that replica.
+/// How long a replica holds a long-polling request. The replica must answer before the node that
+/// sent the request gives up on it.
 const REMOTE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Waits up to [`REMOTE_WAIT_MAX`] for a shard to have new events or to be split, and answers

@@ -27,7 +27,10 @@ use super::{EventFeed, FeedCursor, FeedPage, PageQuery, render};
 /// How often to look for new webhooks and for a change of leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest time between two saves of a webhook's progress to the Raft log, unless a request
-/// failed. After a leader change, about this much time's worth of events is sent again.
+/// failed.
+///
+/// After a leader change, the events since the last save are sent again, and they span about this
+/// much time.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Most events in one request.
 const BATCH_EVENTS_MAX: usize = 1000;
@@ -122,7 +125,8 @@ struct Delivery<'a> {
     /// The progress that was last replicated, and the time of the last attempt to replicate
     /// progress.
     saved: (WebhookProgress, Instant),
-    /// The end of the batch that failed, so that a retry has the same events and id.
+    /// The feed position at which the failed batch ended. A retry stops at the same position, so
+    /// that it has the same events and the same id.
     failed_batch_end: Option<FeedCursor>,
     /// Failed attempts since the last success, or since the batch last shrank.
     failures: u32,
@@ -150,8 +154,9 @@ impl Delivery<'_> {
             Ok(page) if page.count == 0 => self.advance(page.cursor),
             Ok(page) if self.is_still_assigned() => delay = self.attempt(page).await,
             Ok(_) => return Ok(()),
-            // The rest of the failed batch may be in a shard that is unavailable. Start a new batch,
-            // so that the events of the other shards are still delivered.
+            // A retry of a failed batch needs all of that batch's events, and some of them may be
+            // in the shard that is unavailable. Forget the failed batch and start a new one, so
+            // that the events of the other shards are still delivered.
             Err(problem) if problem.code == ProblemCode::Unavailable => {
                 self.failed_batch_end = None;
             }
@@ -189,9 +194,10 @@ impl Delivery<'_> {
                 return None;
             }
             Retry::Smaller => self.failures = 1,
-            // Send the event without its content immediately, with no backoff. The endpoint may
-            // merely be down. After a delay it might have recovered, and would then get the event
-            // without its content although it could accept the whole event.
+            // Send the event without its content immediately, with no backoff. The content may not
+            // be the problem at all: the endpoint may merely be down. If this request waited, the
+            // endpoint might recover meanwhile. It would then get the event without its content,
+            // although it could accept the whole event.
             Retry::WithoutContent => {
                 if let Some(events) = render::without_content(&page.events)
                     && self.is_still_assigned()

@@ -1,14 +1,17 @@
 //! Ensures that a device's push address belongs only to its latest registration, across all users
 //! (decision 0089).
 //!
-//! Registrations are stored with their users, so the shard of the address's hash stores a *claim*
-//! that identifies the current registration. A request that takes the claim from another user first
-//! removes that user's registrations of the address, with their notifications and dead letters.
-//! Sending therefore never has to read a claim. If one user makes concurrent requests, the user's
-//! shard decides which registration stays.
+//! Registrations are stored with their users, so two registrations of one address can be in
+//! different shards. The shard that the address hashes to therefore stores a *claim*, which
+//! identifies the address's current registration.
 //!
-//! A slow sweep claims the addresses of registrations from before feature level 2, and releases the
-//! claims of registrations that have ended.
+//! A request that takes the claim from another user first removes that user's registrations of the
+//! address, with their notifications and dead letters. Sending a notification therefore never has
+//! to read a claim. If one user makes concurrent requests, the user's shard decides which
+//! registration stays.
+//!
+//! A slow background sweep creates the claims for registrations from before feature level 2, and
+//! releases the claims of registrations that have ended.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,9 +120,9 @@ impl PushAddresses {
         }
         require_accepted(&propose_to_user(self.shards.router(), user, &command).await?.outcome)?;
         let Some(address) = address else { return Ok(()) };
-        // Check the claim again. A concurrent request may have taken it before this registration
-        // was committed. That request then found no registration to remove, so this one may have to
-        // remove its own.
+        // Check the claim again. A concurrent request may have taken the claim before our
+        // registration was committed. That request then found no registration to remove, so we may
+        // have to remove our registration ourselves.
         let checked = self.keep_latest(address, &claim).await;
         checked.map_err(|_| Problem::from_code(ProblemCode::UnknownOutcome))
     }
@@ -149,8 +152,8 @@ impl PushAddresses {
                 self.evict(address, rival).await?;
             }
             if self.replace_claim(address, holder, Some(candidate.clone())).await? {
-                // Evict again, because the other user's request may have created its registration
-                // since the first eviction.
+                // Remove the registrations of `rival` once more. The request that made the rival's
+                // claim may have committed its registration after the first `evict` above.
                 if let Some(rival) = &rival {
                     self.evict(address, rival).await?;
                 }
@@ -177,9 +180,9 @@ impl PushAddresses {
                 continue;
             }
             self.remove_registration(user, push).await?;
-            // The user may have claimed the address again between the check above and the removal.
-            // Their request then found the registration still in place, and so did not add it.
-            // Since it has now been removed, add it back.
+            // `user` may have claimed the address again between the check above and the removal.
+            // Their new request would have found the registration still in place, and so would not
+            // have added it. We have just removed that registration, so add it back.
             if newer_claim().await?.is_some_and(|claim| claim.push == push) {
                 let add = UserCommand::Push { push, command: PushCommand::Add { device, target } };
                 propose_to_user(self.shards.router(), user, &add).await?;

@@ -1,4 +1,5 @@
-//! Decides when the pusher checks whether a channel's member needs a notification of its posts.
+//! Schedules push notifications for channel posts: decides when the pusher checks whether a member
+//! needs one.
 //!
 //! A post does not list its recipients. So a post requests a *walk*: a task that reads the
 //! channel's members page by page. The walk passes the members who are *behind* (have not read the
@@ -9,10 +10,10 @@
 //! user's regular push job also requests one if it finds an unread post. That happens when the job
 //! runs after a slot scan, a failure or a change of the user's conversation list.
 //!
-//! Nothing here is stored. A node's walk also covers users whose shard another node leads, so that
-//! this node knows which slots to scan if it becomes their leader. A repeated walk is harmless,
-//! because each push registration stores how far it has been notified of a conversation (its *push
-//! mark*).
+//! Nothing here is stored. A walk also finds members whose shard another node leads. This node
+//! notes their slots, so that it knows which slots to scan if it becomes their leader. A repeated
+//! walk is harmless, because each push registration stores how far it has been notified of a
+//! conversation (its *push mark*).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -88,10 +89,10 @@ impl<K: Ord + Clone> DelayQueue<K> {
         fits
     }
 
-    /// Removes the first key if it was due strictly before `now`.
+    /// Removes and returns the first key if it was due strictly before `now`.
     ///
-    /// If the caller pushes the key again, a call with the same `now` therefore does not return it
-    /// a second time, even if the queue's delay is zero.
+    /// The comparison is strict because the caller may push the key again. A further call with the
+    /// same `now` then does not return that key a second time, even if the queue's delay is zero.
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<K> {
         self.order.front().filter(|(at, _)| *at < now)?;
         let (_, key) = self.order.pop_front()?;
@@ -129,7 +130,8 @@ impl ChannelQueue {
         self.waiting.try_push(channel)
     }
 
-    /// Returns whether a walk of `channel` has yet to start, and so will reach every member.
+    /// Returns whether a walk of `channel` is waiting to start. Unlike a walk that is already
+    /// running, such a walk will still reach every member.
     pub(super) fn has_waiting_walk(&self, channel: ConversationId) -> bool {
         self.waiting.keys.contains(&channel)
     }

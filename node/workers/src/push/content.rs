@@ -87,7 +87,8 @@ impl PushContent {
         let mut aps = match self.correction {
             None => self.aps_with_alert("sound", "default"),
             Some(Correction::Replace) => self.aps_with_alert("interruption-level", "passive"),
-            // Only the app can remove a delivered notification, so this wakes it.
+            // Only the app can remove a delivered notification, so wake the app with
+            // `content-available`.
             Some(Correction::Withdraw) => json!({ "content-available": 1 }),
             Some(Correction::Badge) => json!({}),
         };

@@ -14,8 +14,8 @@ use shard::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 
 /// Maximum number of dead letters in one response. The dead-letter metric has the total.
 pub const LISTED_MAX: usize = 1000;
-/// Once a query has read this many slots and users in total, it stops at the end of the current
-/// slot.
+/// Limits the work of one query. Once the number of slots plus the number of users that it has read
+/// reaches this value, it stops at the end of the current slot.
 const QUERY_READS_MAX: usize = 1024;
 
 /// The id of a dead letter in the cluster API. The type is also a query, which finds the letter's

@@ -40,8 +40,8 @@ impl Recipients {
 #[derive(Default)]
 pub(super) struct NewMessages {
     pub(super) conversations: BTreeMap<ConversationId, Recipients>,
-    /// The new posts in channels. Channels are not in `conversations`, because the audience of
-    /// their events does not include the ordinary members.
+    /// The new posts in channels. Channels are kept apart from `conversations`, because a channel's
+    /// events do not list its ordinary members, and so do not tell who the recipients are.
     pub(super) posts: NewPosts,
     /// How many messages were not recorded because the limit was reached. Any user may be among
     /// their recipients.
@@ -80,8 +80,8 @@ pub struct PushHints {
 impl PushHints {
     /// Starts recording new messages.
     ///
-    /// The pusher calls this before it first checks a user who has a registration. No message is
-    /// missed: that check finds those that arrived before recording began.
+    /// The pusher calls this before it first checks a user who has a push registration. Starting so
+    /// late misses no message, because that check itself finds the messages that arrived earlier.
     pub(super) fn record_messages(&self) {
         self.wants_messages.store(true, Ordering::SeqCst);
     }

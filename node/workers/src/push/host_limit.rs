@@ -14,8 +14,8 @@ use super::pusher::JOBS_MAX;
 /// Maximum number of concurrent requests to one host. It allows about a thousand requests per
 /// second at a response time of 100 ms.
 const REQUESTS_PER_HOST_MAX: usize = JOBS_MAX / 4;
-/// Callers that find a host at its limit are given retry times that are this far apart. However
-/// many callers wait, only about a thousand retry per second.
+/// The gap between the retry times that are given to successive callers while a host is at its
+/// limit. No matter how many callers are waiting, only about a thousand of them retry per second.
 const RETRY_SPACING: Duration = Duration::from_millis(1);
 
 /// Counts the requests in flight to each host.

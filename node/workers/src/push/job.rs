@@ -34,15 +34,15 @@ use super::sender::{PushDelivery, PushResult};
 /// A job starts no further request after this long, so that slow servers cannot make it occupy one
 /// of the limited places for running jobs. Requests in flight have their own timeout.
 pub(super) const JOB_DURATION_MAX: Duration = Duration::from_secs(10);
-/// Delay before checking an online user with pending messages again. Their devices will probably
-/// acknowledge them by then.
+/// Delay before an online user with pending messages is checked again. By then, the user's devices
+/// will probably have acknowledged the messages.
 const ONLINE_RECHECK_DELAY: Duration = Duration::from_secs(5);
 /// Delay before the next job after a command could not be committed.
 const COMMIT_FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// Delay before the next job after a shard could not be read.
 const READ_FAILURE_DELAY: Duration = Duration::from_secs(2);
-/// A value of [`PushAlert::edits`] that no message has. An alert with this value therefore always
-/// looks out of date, and is corrected.
+/// An edit count for [`PushAlert::edits`] that no real message has. An alert with this count never
+/// matches its message, so it always looks out of date and is corrected.
 const UNKNOWN_EDITS: u64 = u64::MAX;
 /// Attempts to propose a command before it is left to the next job.
 const PROPOSE_ATTEMPTS_MAX: usize = 4;
@@ -111,8 +111,9 @@ impl PushJob {
             return Ok((UserRetries::new(), next));
         }
         if !self.is_leader() {
-            // This node no longer leads the user's shard. When the follow-up job is due, the pusher
-            // will know that too, and will replace the job with a scan request.
+            // This node no longer leads the user's shard, so only schedule a follow-up job. By the
+            // time that job is due, the pusher will have noticed the leader change, and will
+            // replace the job with a request to scan the user's slot.
             next.extend(self.run_after(COMMIT_FAILURE_DELAY, false));
             return Ok((UserRetries::new(), next));
         }
@@ -124,16 +125,16 @@ impl PushJob {
             if !self.grace_elapsed {
                 next.extend(self.run_after(self.context.settings.grace_period(), true));
             } else if !self.context.presence.is_in_foreground(&self.user).await {
-                // The user is not online now, but may just have received the messages and
-                // disconnected. A connection counts as present until its receipts are committed, so
-                // those receipts are committed by now. The first scan may have read the cursors
-                // before that, so scan again with linearizable reads.
+                // The user is not online now, but may just have received the messages and then
+                // disconnected. If so, the delivery receipts are already committed, because a
+                // connection counts as present until they are. But the first scan may have read the
+                // cursors before that commit. So scan again, with linearizable reads.
                 scan.restart_linearizable();
                 batches = scan.take_batches().await;
             } else if self.channel.is_none() {
-                // The user is online, so check them again later, unless this job is for a channel.
-                // Devices do not acknowledge the delivery of a post, so the member would be checked
-                // repeatedly until they read it.
+                // The user is online, so check them again later. Do not do that in a job for a
+                // channel: devices do not acknowledge the delivery of a channel post, so the member
+                // would be checked over and over until they read it.
                 next.extend(self.run_after(ONLINE_RECHECK_DELAY, true));
             }
         }
@@ -186,7 +187,8 @@ impl PushJob {
     }
 
     /// Returns whether the registration's device has been offline for so long that it must log in
-    /// again. Registering counts as activity.
+    /// again. The time counts from when the device was last seen or from when it registered,
+    /// whichever is later.
     async fn has_lapsed(&self, push: &PushRegistration) -> Result<bool, Problem> {
         let JobContext { shards, clock, cluster, .. } = &*self.context;
         let seen = shards
@@ -214,7 +216,8 @@ impl PushJob {
             if let Some(waiting) = earlier.filter(|earlier| earlier.due > Instant::now()) {
                 return self.postpone(id, &mut progress, earlier, waiting.due).await;
             }
-            // Wait for the CPU budget now, before taking a host permit that other users need.
+            // If the job must wait for CPU budget, wait now. Waiting later would hold a permit for
+            // the push host, which other users' jobs need.
             cost::pace().await;
             if !self.is_leader() || Instant::now() >= deadline {
                 break;
@@ -297,8 +300,9 @@ impl PushJob {
         let with_level = recipient.in_conversations(shards, vec![conversation]).await?;
         let query = CheckNotification { recipient: with_level, conversation, seq };
         let state = match shards.query(query).await {
-            // Do not wait for the shard: notifications are sent in order, so waiting would delay
-            // those of other shards.
+            // The conversation's shard is unavailable, so send the notification without checking
+            // it. Notifications are sent in order, so waiting for this shard would delay those
+            // about conversations in other shards.
             Err(problem) if problem.code == ProblemCode::Unavailable => {
                 NotificationState { unread: 1, alert: unchecked, is_pending: true, message: None }
             }
@@ -309,13 +313,14 @@ impl PushJob {
         // numbers, and so get every notification.
         if !is_webhook && !state.is_pending {
             if is_correctable {
-                // The notification is skipped now, but an earlier attempt may have reached the
-                // phone, even if no response arrived or the node crashed just afterwards. So record
-                // its alert as shown.
+                // The notification is skipped now, but an earlier attempt to send it may have
+                // reached the phone. That is possible even if no response arrived, or if the node
+                // crashed just afterwards. So record its alert as shown.
                 //
-                // It is also possible that no attempt reached the phone, which then still shows its
-                // previous alert, if it had one. In that case, mark the alert as out of date, so
-                // that a correction replaces it.
+                // It is also possible that no attempt reached the phone. If the phone had a
+                // previous alert for this conversation, it would then still show that one. So when
+                // there is a previous alert, also mark the recorded alert as out of date, which
+                // makes a correction replace whichever alert the phone shows.
                 let has_previous = display.alerts.iter().any(|it| it.conversation == conversation);
                 let edits = if has_previous { UNKNOWN_EDITS } else { 0 };
                 display.set_alert(conversation, Some(PushAlert { conversation, seq, edits }));

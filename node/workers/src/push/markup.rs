@@ -3,9 +3,9 @@
 //! It does the same as `plainText` in the web client. Both are tested with
 //! `clients/web/src/app/message/previews.json`.
 //!
-//! The syntax is stricter than `CommonMark`, whose parsers would alter `2*3*4`, `__init__` and
-//! `C:\*`: emphasis starts and ends only at the edge of a word, and there are no escapes, entities
-//! or HTML.
+//! The syntax is stricter than `CommonMark`: emphasis starts and ends only at the edge of a word,
+//! and there are no escapes, entities or HTML. A `CommonMark` parser would alter texts such as
+//! `2*3*4`, `__init__` and `C:\*`.
 
 use std::collections::BTreeSet;
 
@@ -88,8 +88,8 @@ fn heading(line: &str) -> Option<&str> {
     ((1..=6).contains(&(line.len() - rest.len())) && !title.is_empty()).then_some(title)
 }
 
-/// If `lines` start with a table, returns its text, with a dot between the cells, and how many
-/// lines it takes. The second line of a table has dashes for each column.
+/// If `lines` start with a table, returns the table's text and the number of lines that it takes.
+/// In the text, cells are separated by a dot. A table's second line has dashes for each column.
 fn table(lines: &[&str], mentions: &BTreeSet<UserId>) -> Option<(Vec<Span>, usize)> {
     let rows: Vec<Vec<&str>> = lines.iter().map_while(|line| table_cells(line)).collect();
     let [head, dashes, body @ ..] = rows.as_slice() else { return None };

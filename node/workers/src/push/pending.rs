@@ -21,11 +21,14 @@ use store::StoreError;
 
 use super::preview::MessageSummary;
 
-/// A query ends once it has read this many rows, and a scan then yields to other tasks.
+/// A query ends once it has read this many rows. A scan that has read this many rows also yields to
+/// other tasks.
 const QUERY_ROWS_MAX: usize = 256;
 
-/// A user, with the settings that decide which messages notify them. Used as a [`KeyRead`], it
-/// reads what one of the user's alerts should show now.
+/// A user, with the settings that decide which messages notify them.
+///
+/// It is also a [`KeyRead`]. Given an alert that the user's phone shows, that read returns what the
+/// alert should show now.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Recipient {
     user: UserId,
@@ -89,8 +92,8 @@ impl Recipient {
         }
     }
 
-    /// Returns the alert for the newest unread message up to `up_to` that notifies the user. The
-    /// message's patch is empty unless notifications have content.
+    /// Finds the newest unread message up to `up_to` that notifies the user, and returns its alert
+    /// and its patch. The patch is empty unless notifications carry message content.
     fn find_alert(
         &self,
         replica: &ShardReader,
@@ -179,7 +182,8 @@ pub(super) struct PendingScan<'a> {
     shards: &'a Shards,
     recipient: &'a Recipient,
     devices: Vec<DeviceId>,
-    /// Whether the scan is limited to one channel. Otherwise, no post is added to a batch.
+    /// Whether the scan is limited to one channel. If it is not, the scan adds no channel posts to
+    /// the batches.
     is_of_channel: bool,
     /// The unmuted conversations that the scan has not read yet, in one list per shard. None of the
     /// lists is empty.
@@ -268,8 +272,9 @@ impl<'a> PendingScan<'a> {
         self.recency = Recency::Linearizable;
     }
 
-    /// Returns the batches that are not empty. Stops reading once all are full; the other pending
-    /// messages are left for a later scan.
+    /// Reads on, and returns the non-empty batches of notifications (one batch per registration).
+    /// Stops reading once all batches are full; the other pending messages are left for a later
+    /// scan.
     pub(super) async fn take_batches(&mut self) -> Vec<PendingBatch> {
         while !self.remaining.is_empty() {
             let shortest = self.batches.iter().map(|(_, batch)| batch.items.len()).min();
@@ -425,7 +430,8 @@ impl Query for FindPending {
 }
 
 impl FindPending {
-    /// Returns a conversation's newest pending message, if a registration needs it.
+    /// Returns a conversation's newest pending message, if at least one registration still has to
+    /// be notified of it.
     fn newest_pending(
         &self,
         replica: &ShardReader,

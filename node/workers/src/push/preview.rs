@@ -1,7 +1,8 @@
-//! The preview of a message: what the web client's conversation list shows of it.
+//! Builds the preview of a message for a push notification. It is the same text that the web
+//! client's conversation list shows.
 //!
-//! The conversation's shard makes a [`MessageSummary`], and the pusher adds the names of its users,
-//! which other shards hold.
+//! The conversation's shard makes a [`MessageSummary`], which refers to users by id. The pusher
+//! then adds the users' names, because those are stored in other shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +66,8 @@ impl MessageSummary {
         Self { sender: message.sender, group_name, kind, spans }
     }
 
-    /// A user who has no display name, or whose shard cannot be read now, is shown by id.
+    /// Completes the preview by replacing user ids with display names. A user who has no display
+    /// name, or whose shard cannot be read now, is shown by id.
     pub(super) async fn with_names(self, shards: &Shards) -> MessagePreview {
         let mut users = BTreeSet::from([&self.sender]);
         for span in &self.spans {

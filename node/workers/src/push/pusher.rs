@@ -1,5 +1,8 @@
-//! The push task. It schedules jobs from hints and from scans, and runs a bounded number of them
-//! concurrently, at most one per user.
+//! The task that runs the push notification jobs (the *pusher*).
+//!
+//! It finds the users who need a job in two ways: from hints, which report new messages and changed
+//! users, and from scans of whole slots. It runs a bounded number of jobs concurrently, at most one
+//! per user.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -35,8 +38,8 @@ use super::watches::{Invalidations, Watches};
 pub(super) const JOBS_MAX: usize = 512;
 /// Maximum number of concurrent jobs for users that a scan found.
 ///
-/// Scan jobs and timer jobs have separate limits, so that neither kind starves the other. The
-/// per-host request limit lets one slow host occupy only half of the scan jobs.
+/// Scan jobs and timer jobs have separate limits, so that neither kind starves the other. Because
+/// of the per-host request limit, at most half of the scan jobs can be waiting for one slow host.
 const SCAN_JOBS_MAX: usize = JOBS_MAX / 2;
 /// Maximum number of concurrent jobs for channels. It is below the per-host request limit, so that
 /// other notifications can still be sent to the same host.
@@ -44,8 +47,8 @@ const CHANNEL_JOBS_MAX: usize = 96;
 /// A walk over a channel's members starts no job while this many channel jobs are running. The
 /// remaining places for channel jobs are kept for mentions.
 const WALK_JOBS_MAX: usize = 64;
-/// If a walk or a check does not fit into its queue, a scan replaces it. The scan is delayed by
-/// this long, so that the queue can drain.
+/// If a channel walk or a member check does not fit into its queue, a slot scan is requested
+/// instead. The scan is delayed by this long, so that the queue can drain.
 const CHANNEL_OVERFLOW_DELAY: Duration = Duration::from_secs(60);
 /// How often the pusher collects its hints. However many messages a conversation gets between two
 /// ticks, the pusher goes through its members only once.
@@ -106,14 +109,15 @@ pub struct Pusher {
     leader_slots: LeaderSlots,
     timers: DueQueue<Timer, Instant>,
     retries: BTreeMap<UserId, UserRetries>,
-    /// The slots in which a user with a registration was seen. Any other slot either has no such
-    /// user, or has yet to be scanned.
+    /// The slots in which the pusher has seen a user with a push registration. Any other slot
+    /// either has no such user, or has yet to be scanned.
     registered_slots: BTreeSet<u16>,
     /// The unchecked users of the slot that is being scanned.
     scanned: Vec<UserId>,
-    /// The watched users whose alert shows a message that has changed.
+    /// The users who need a job because their phone shows an alert for a message that has since
+    /// changed.
     ///
-    /// One deletion in a channel can add all its members here, so their jobs count against the
+    /// One deletion in a channel can add all its members here, so these jobs count against the
     /// limit for scan jobs.
     rechecks: DelayQueue<UserId>,
     jobs: JoinSet<JobResult>,
@@ -127,7 +131,7 @@ pub struct Pusher {
 }
 
 /// The job that became due for a user while another of their jobs was running. If several became
-/// due, only the one whose variant is listed last is kept.
+/// due, only one is kept: a later variant of this enum wins over an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum DeferredJob {
     /// No job became due.
@@ -348,8 +352,11 @@ impl Pusher {
         }
     }
 
-    /// Returns whether this node leads `slot` and a user in it may have a registration. If another
-    /// node leads the slot, a scan of it is requested, in case this node becomes the leader.
+    /// Returns whether this node must check users in `slot`: it leads the slot, and a user there
+    /// may have a push registration.
+    ///
+    /// If there may be such a user but another node leads the slot, this requests a scan of the
+    /// slot, in case this node becomes its leader.
     fn check_here_or_defer(&mut self, slot: u16) -> bool {
         let is_registered = self.registered_slots.contains(&slot);
         let is_led = self.leader_slots.contains(slot);
@@ -377,9 +384,10 @@ impl Pusher {
             self.set_timer(user.clone(), next);
         }
         for channel in channels {
-            // Skip the check if a waiting walk will reach this member anyway. Otherwise, in a busy
-            // channel, the follow-up job of each notification would find a new post and cause
-            // another notification.
+            // Skip the check if a walk over the channel's members is waiting to start, because that
+            // walk will reach this member anyway. Without this rule, a busy channel would cause a
+            // chain of notifications: the follow-up job of each one would find a new post and cause
+            // the next.
             if !self.channels.has_waiting_walk(channel) {
                 self.request_check(MemberCheck { user: user.clone(), channel });
             }
@@ -400,8 +408,8 @@ impl Pusher {
             return;
         }
         if self.retries.len() >= RETRY_USERS_MAX {
-            // The map is full, so drop an arbitrary entry. It may well belong to a user whom
-            // another node now serves.
+            // The map is full, so drop an arbitrary user's retry state. That state may well be
+            // unused already, because another node may now serve the user.
             self.timers.count_overflows(1);
             self.retries.pop_first();
         }

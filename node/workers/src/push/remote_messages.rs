@@ -1,13 +1,14 @@
 //! Tells the pusher about new messages in the shards that this node does not hold.
 //!
-//! While the node leads users with registrations, it polls a replica of each such shard once a
-//! second. The poll names a position in the shard's event feed, and asks which of those users have
-//! not received the messages after it. The feed is replicated, so a position is valid on every
-//! replica. For a channel, the answer contains only the channel and the mentioned users.
+//! While this node leads the shards of users with push registrations, it polls a replica of each
+//! remote shard once a second. The poll names a position in the remote shard's event feed, and asks
+//! which of those users have not received the messages after that position. The feed is replicated,
+//! so a position is valid on every replica. For a channel, the answer contains only the channel and
+//! the mentioned users.
 //!
-//! The feed does not record reads or expiries, which can make an alert out of date. So while the
-//! node watches any alert, the answer also contains the invalidations among the replica's recent
-//! events.
+//! A read or an expiry can make the alert on a phone out of date, but the feed records neither. So
+//! while this node watches any alert, the replica also looks through its recent events, and reports
+//! which alerts they may have made out of date (*invalidations*).
 //!
 //! Invariant: when the position advances past a message, the pusher either gets a hint for each
 //! recipient who has not received it, or scans their slots. The scan starts after the response, so
@@ -50,13 +51,15 @@ const SENDERS_READ_MAX: usize = 16;
 #[derive(Clone, Serialize, Deserialize)]
 struct Position {
     group: GroupId,
-    /// The shard's slots. If they change, later events may refer to another shard's rows.
+    /// The shard's slots at this position. If the shard's slots change, later events in its feed
+    /// may refer to rows that another shard now holds.
     shard_slots: Range<u16>,
     /// The slots of the users whom the polls have covered so far.
     user_slots: Vec<Range<u16>>,
     /// The number of the last event that the polls have covered.
     event: u64,
-    /// The log index up to which invalidations were reported, if they were asked for.
+    /// The log index up to which the polls have reported invalidations (events that may make an
+    /// alert out of date). `None` if the polls did not ask for them.
     log_index: Option<u64>,
 }
 
@@ -239,8 +242,9 @@ impl RemoteMessages {
 
     /// Starts the polls that are due, for the users in `user_slots`.
     ///
-    /// Returns whether a remote shard has become local. If so, any user may have a message from the
-    /// time of the switch, which neither a poll nor a local event has reported.
+    /// Returns whether a remote shard has become local. A message that was stored during that
+    /// switch may have been reported neither by a poll nor by a local event, so any user may then
+    /// have an unnoticed message.
     pub(super) fn tick(&mut self, user_slots: &[Range<u16>]) -> bool {
         if Instant::now() < self.next_poll_at {
             return false;

@@ -1,10 +1,12 @@
 //! Finds the users whose phones show a notification that an event may have made out of date
 //! (decision 0099).
 //!
-//! A user's push job registers their alerts here (*watches* them) before it checks whether they are
-//! up to date. Any change after that check therefore causes another job. The watches are only in
-//! memory: a new leader's scan runs the jobs again, which registers them again. When a user who is
-//! not watched reads a conversation, that costs only one lookup in memory.
+//! A user's push job first registers the user's alerts here (*watches* them), and only then checks
+//! whether they are up to date. With this order, any change after the check causes another job.
+//!
+//! The watches are kept only in memory. After a leader change, the new leader's scan runs the jobs
+//! again, and the jobs register the watches again. When a user who is not watched reads a
+//! conversation, that costs only one lookup in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

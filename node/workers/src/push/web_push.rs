@@ -78,8 +78,8 @@ pub(super) fn build_request(
     Some(Request { url: endpoint.to_owned(), headers, body: body.ok()?? })
 }
 
-/// Returns the `Topic` header, 32 characters long, which makes a push replace an undelivered one of
-/// the same conversation (RFC 8030, section 5.4).
+/// Returns the 32-character `Topic` header. With this header, a push replaces an earlier,
+/// undelivered push about the same conversation (RFC 8030, section 5.4).
 ///
 /// The topic depends on the subscription's keys, so the push service cannot tell which users share
 /// a conversation.

@@ -13,16 +13,18 @@ use tokio::sync::Semaphore;
 
 /// Maximum number of commands for one conversation per check, after which others get their turn.
 const COMMANDS_PER_CHECK_MAX: usize = 64;
-/// The most messages that all commands in flight may erase together. This limits how much work a
-/// new chat message may have to wait behind. There is no other limit on the rate of expiry.
+/// The most messages that all expiry commands in flight may erase together.
+///
+/// A new chat message may have to wait behind those commands, so this bounds its delay. There is no
+/// other limit on the rate of expiry.
 const MESSAGES_IN_FLIGHT_MAX: usize = 2 * EXPIRE_MAX as usize;
 /// Delay in milliseconds before rechecking a conversation whose command failed. It is about one
 /// failover.
 const RETRY_DELAY_MS: u64 = 2000;
-/// The device id under which the worker's deletions are deduplicated.
+/// The device id that the worker puts in its deletion commands.
 ///
-/// If the worker used the sender's device, the sender could block a deletion by using the same
-/// change id first.
+/// Changes are deduplicated by device and change id. If the worker used the sender's device, the
+/// sender could block a deletion by using the same change id first.
 const EXPIRY_DEVICE: DeviceId = DeviceId(u64::MAX);
 
 /// The result of a check.
@@ -138,8 +140,10 @@ impl RetentionChecker {
         Ok(self.propose(id, &purge, EXPIRE_MAX as u32).await.then_some(last))
     }
 
-    /// Deletes the first expired messages of `span` on behalf of their senders. Returns the expiry
-    /// time of the span's oldest message, and whether all commands succeeded.
+    /// Deletes the first expired messages of `span`, a range of messages that share one retention
+    /// period. The deletions are made on behalf of the messages' senders.
+    ///
+    /// Returns the expiry time of the span's oldest message, and whether all commands succeeded.
     ///
     /// `last_seq` comes from the conversation's head. Later messages are left alone, because the
     /// retention period may have changed since the head was read.
@@ -207,8 +211,8 @@ struct ExpiredMessage {
 /// Returns the expiry time of the first message of `range`, and the messages that have expired by
 /// `now`.
 ///
-/// A user can trigger a check at will, so the read is kept cheap: if it finds `n` expired messages,
-/// it reads at most `2n + 1` messages.
+/// The read must be cheap, because a user can trigger a check at will. If it finds `n` expired
+/// messages, it reads at most `2n + 1` messages.
 fn read_expired(
     shard: &LocalShard,
     id: ConversationId,

@@ -26,8 +26,8 @@ const QUEUED_MAX: usize = 1 << 18;
 /// Maximum number of concurrent checks. The limit applies separately to conversations that are due
 /// and to those that a scan has found, so that neither kind starves the other.
 const CHECKS_MAX: usize = 64;
-/// How long the metric keeps reporting a lag that a check has found. This is long enough to last
-/// until a failed command is retried.
+/// When a check finds that expiry is running late, the lag metric keeps reporting that lag for this
+/// long. This covers the time until a failed command is retried.
 const LAG_WINDOW: Duration = Duration::from_secs(3);
 
 /// The per-node task that erases expired messages.
@@ -151,15 +151,16 @@ impl RetentionWorker {
 
     /// Reads the clock, the settings, the leadership and the hints. Reads no rows.
     fn tick(&self, schedule: &mut Schedule) {
-        // Report the lag before reading the clock, so that it counts only the work that the last
-        // tick left undone.
+        // Report the lag before advancing `schedule.now`. The lag then counts only the work that
+        // was already due at the last tick and is still not done.
         metrics::gauge!("synod_retention_lag_seconds").set(schedule.lag().as_secs_f64());
         let now = self.clock.now();
         let seconds = self.cluster.settings().message_retention.as_secs();
         let cluster_retention = (seconds > 0).then_some(Retention(seconds));
         // Scan all slots again if the cluster's retention period has changed, or if the clock was
-        // stepped back. After a step back, work that was queued as due immediately has a due time
-        // in the future, and would otherwise be delayed.
+        // stepped back. The second case matters because work that was queued as due immediately has
+        // the old, later time as its due time. Without a scan, it would wait until the clock
+        // reaches that time again.
         if now < schedule.now || cluster_retention != schedule.cluster_retention {
             schedule.queue.request_scan(0..SLOTS, now);
         }
@@ -180,8 +181,9 @@ impl RetentionWorker {
             schedule.scanned =
                 schedule.queue.scan_next_slot(shards, schedule.now, |shard, slot| {
                     if !schedule.leader_slots.contains(slot) {
-                        // This node no longer leads the slot's shard. The error leaves the slot to
-                        // a later scan, in case this node becomes the leader again.
+                        // This node no longer leads the slot's shard. Return `NotLocal`, which
+                        // makes the queue keep the slot for a later scan, in case this node becomes
+                        // the leader again.
                         Err(StoreError::NotLocal { slot })
                     } else if has_cluster_period {
                         shard.conversations_in_slot(slot)

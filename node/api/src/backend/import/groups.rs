@@ -89,12 +89,13 @@ async fn check(
     }
     let stored = StoredGroup::read(state, &line.group, line.members.clone()).await?;
     let ConversationView { head, members, .. } = &stored.view;
-    // If the group's origin is not recorded, any user may have created the group. Before its first
-    // message is imported, check that the group has exactly the members that the line lists, and
-    // that none of them has more rights than the line gives them.
+    // A group's origin says who created it. If the origin is not recorded, any user may have
+    // created the group. So before the group's first message is imported, check that it has exactly
+    // the members that the line lists, and that none of them has more rights than the line gives
+    // them.
     if stored.origin.is_none() && head.last_seq == Seq(0) {
-        // A member is passive only if a user added them, never if an import did. A group with a
-        // passive member therefore does not match the line.
+        // A passive member is one whom a user added and who has not written since. An import never
+        // adds passive members, so a group that has one does not match the line.
         let are_as_listed = members.iter().all(|(user, (member, _))| {
             !member.passive && (member.role == Role::Member || *user == line.members[0])
         });
@@ -155,7 +156,7 @@ async fn replace_suspended_owner(
     ensure_active_owner(state, &line.group, preferred, &BTreeSet::new()).await
 }
 
-/// An existing group, with the membership state of the users that were asked about.
+/// An existing group, with the membership state of the users who were passed to `read`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredGroup {
     pub(super) view: ConversationView,

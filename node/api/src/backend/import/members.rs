@@ -132,8 +132,8 @@ async fn remove_members(
     Ok(())
 }
 
-/// Makes an active member an owner, unless the group still has an active owner once the users in
-/// `leaving` have left.
+/// Makes sure that the group has an active owner after the users in `leaving` have left, by
+/// promoting an active member if necessary.
 ///
 /// A member is active if their account is. The `preferred` members are tried first, and then all
 /// members in id order. If no member is active and no owner remains, any member is picked. The

@@ -1,7 +1,8 @@
 //! Stores one batch of imported messages, with one command for each conversation.
 //!
-//! First, a replica of each conversation [plans](super::plan) that conversation's lines. The
-//! command is valid only while the conversation's last seq is still the one that the plan saw.
+//! First, a replica of each conversation [plans](super::plan) the import: it decides which of that
+//! conversation's lines are new and can be stored. The command is valid only while the
+//! conversation's last seq is still the one that the replica saw then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,9 +82,9 @@ async fn store_batches(
     state: &ApiState,
     mut batches: Vec<ConversationBatch>,
 ) -> Result<(), Problem> {
-    // Exporting or erasing a user's data visits the conversations in which the user is recorded as
-    // a participant. So record the senders who are not members as participants before storing their
-    // messages. Otherwise an export or erasure could miss a stored message.
+    // Before storing the messages, record the senders who are not members as participants of the
+    // conversation. An export or erasure of a user's data visits the conversations in which the
+    // user is recorded as a participant, so it could otherwise miss a stored message.
     let outsiders = batches.iter().flat_map(|batch| batch.participations_of(&batch.outsiders));
     record_participation(state, outsiders.collect()).await?;
     let mut authors: Vec<_> =
@@ -96,8 +97,8 @@ async fn store_batches(
         try_join_all(commits).await?;
     }
     // If a sender was deleted while this batch was being stored, the erasure of their data may have
-    // missed these messages. Recording the sender as a participant of the conversation restarts
-    // that erasure.
+    // missed these messages. Record each deleted sender as a participant of the conversation, which
+    // restarts that erasure.
     let names = Names::read(state, authors.iter().map(|(user, _)| user.clone()).collect()).await?;
     authors.retain(|(user, _)| names.has_state(user, AccountState::Deleted));
     record_participation(state, authors).await

@@ -27,8 +27,8 @@ use crate::extract::invalid_field;
 pub(super) struct CheckedLine {
     pub(super) number: u64,
     pub(super) line: MessageLine,
-    /// Set if the line names a user whom it may not name, and gives the reason. The refusal is
-    /// ignored if the line's message is already stored.
+    /// Why the line must be refused, if it names a user who is not allowed in an import. The
+    /// refusal is ignored if the line's message is already stored.
     pub(super) refusal: Option<Problem>,
 }
 
@@ -58,8 +58,8 @@ pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     /// The number of the first line that cannot be stored, and why.
     pub(super) refusal: Option<(u64, Problem)>,
-    /// The authors who are not members of the group, and for whom there is no record yet that they
-    /// have written in it.
+    /// The authors who are not members of the group, and who are not yet recorded as having written
+    /// in it.
     pub(super) outsiders: BTreeSet<UserId>,
 }
 
@@ -209,8 +209,8 @@ impl<'a> Planner<'a> {
         Some(invalid_field(field, reason))
     }
 
-    /// If a message with this sender and id was imported before, compares the line with that
-    /// message and returns a [`Step::Skip`] that names the field that differs, if any.
+    /// Returns a [`Step::Skip`] if a message with the line's sender and id was imported before. If
+    /// the line differs from that message, the step names the field that differs.
     ///
     /// If the message's content has been erased, only its time is compared. Reactions that users
     /// have added since the import do not count as a difference.

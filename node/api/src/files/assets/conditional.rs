@@ -29,17 +29,17 @@ pub(crate) fn is_not_modified(headers: &HeaderMap, etag: &ETag) -> bool {
     lists.any(|list| list == "*" || list.split(',').map(str::trim).any(matches))
 }
 
-/// Compares a client's tag with `etag`.
+/// Compares a client's entity tag with `etag`.
 ///
-/// `IfNoneMatch` and `IfRange` from the `headers` crate must not be given unchecked input, because
-/// whitespace in a tag fails a debug assertion there.
+/// This does not use `IfNoneMatch` and `IfRange` from the `headers` crate. They must not be given
+/// unchecked input, because whitespace in a tag fails one of their debug assertions.
 fn is_same_tag(tag: &str, etag: &ETag) -> bool {
     tag.bytes().all(|byte| byte.is_ascii_graphic())
         && tag.parse().is_ok_and(|tag: ETag| tag == *etag)
 }
 
-/// Evaluates `Range` for an asset of `size` bytes. As the RFC allows, the header is ignored if
-/// `If-Range` does not match, or if it has multiple ranges or is malformed.
+/// Evaluates the `Range` header for an asset of `size` bytes. As the RFC allows, `Range` is ignored
+/// if it is malformed or has multiple ranges, or if `If-Range` does not match.
 pub(super) fn requested_range(headers: &HeaderMap, etag: &ETag, size: u64) -> RequestedRange {
     let if_range_matches = headers
         .get(header::IF_RANGE)

@@ -65,9 +65,10 @@ pub(super) fn parameter(text: &str, name: &str) -> Option<String> {
         let value = value.trim_start();
         let (value, after) = match value.strip_prefix('"') {
             Some(quoted) => {
-                // The value ends at the first quote that has no backslash before it. Browsers do
-                // not escape backslashes, though, so the closing quote may follow one. If every
-                // quote does, use the last.
+                // The value ends at the first quotation mark that has no backslash before it.
+                // However, browsers do not escape backslashes, so a name that ends in a backslash
+                // makes the closing mark look escaped. If every mark looks escaped, use the last
+                // one.
                 let mut quotes = quoted.match_indices('"').map(|(at, _)| at);
                 let end = quotes.find(|at| !quoted.split_at(*at).0.ends_with('\\'));
                 quoted.split_at(end.or_else(|| quoted.rfind('"'))?)

@@ -99,7 +99,8 @@ impl Cluster {
         self.node(node).take_changes().remove(&user("ben"))
     }
 
-    /// Lets Ben connect to node 4 and be watched from node 5. Returns the home at which he is watched.
+    /// Connects Ben to node 4, and makes node 5 watch him. Returns the home that node 5 uses to
+    /// watch him.
     fn watch_ben(&mut self) -> u64 {
         self.connect(4, "ben");
         self.settle();

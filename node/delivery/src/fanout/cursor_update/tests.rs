@@ -100,8 +100,8 @@ impl TestGroup {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Only the first five members take random steps. All other members have read everything, so
-    /// these five determine the watermarks.
+    /// Only the first five members take random steps. All other members have read everything. So
+    /// these five determine the watermarks, which are the positions that all members have reached.
     #[test]
     fn cursor_update_reaches_only_members_whose_watermarks_rise(
         large: bool,

@@ -1,5 +1,9 @@
-//! Stores the watch lists of a node. The lists are indexed, so that handling an event touches only
-//! the lists that it affects. Does no I/O.
+//! Stores the presence watch lists of a node's connections. Does no I/O.
+//!
+//! Each *entry* of a list is one watched user. A list's owner may watch only their contacts, and a
+//! *check* finds out which of the watched users are contacts. The others are *refused*.
+//!
+//! The lists are indexed, so that handling an event touches only the lists that it affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,10 +34,11 @@ pub(super) const ACCOUNT_CHECKS_PER_ROUND_MAX: usize = 2;
 /// is not enough, because a new member may learn of a conversation before it appears on their
 /// conversation list.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(400);
-/// How long a user must be disconnected before they are reported as offline. The delay hides a
-/// reconnect to another node.
+/// How long a user must be disconnected before they are reported as offline. A user who reconnects
+/// to another node within this time is not reported.
 ///
-/// A connection notices a dead client after 5 s, and the protocol promises a report within 6 s.
+/// The delay must be short: a connection takes 5 s to notice a dead client, and the protocol
+/// promises a report within 6 s.
 pub(super) const OFFLINE_DELAY: Duration = Duration::from_millis(500);
 
 /// Whether the owner of a list may see a user's presence.
@@ -80,7 +85,7 @@ pub(super) struct ContactCheck {
     /// The users that an earlier check did not find. If this check does not find them either, it
     /// may refuse them.
     pub(super) missed_before: Vec<UserId>,
-    /// Whether the read barriers before the pass succeeded, in which case the pass reads up-to-date
+    /// Whether the check has successfully waited for its read barriers, so that it reads up-to-date
     /// state. `None` until the barriers have been tried.
     pub(super) has_caught_up: Option<bool>,
 }
@@ -100,7 +105,8 @@ struct WatchedUser {
     /// Whether the directory was asked to watch the user. It is asked only once the user is
     /// confirmed to be a contact, so that made-up user ids cause no work on other nodes.
     is_requested: bool,
-    /// `None` until the directory has answered and, if the user is offline, `lastSeen` was read.
+    /// The user's presence. `None` until the directory has answered. If the user is offline, it
+    /// stays `None` until `lastSeen` has also been read.
     status: Option<PresenceStatus>,
     /// When to report that the user is offline, unless they are back by then.
     offline_at: Option<Instant>,
@@ -303,8 +309,8 @@ impl WatchLists {
     pub(super) fn invalidate_contacts(&mut self, lost: &ChangedUsers) {
         self.recheck(lost, |list, access| match access {
             Access::Contact => Some(Access::Unverified(None)),
-            // A check in progress may have read the membership before it ended, and would then
-            // wrongly confirm the contact. Discard that check.
+            // A check that is in progress may have read a membership that has since ended. It would
+            // then wrongly confirm the user as a contact, so discard that check.
             Access::Unverified(_) => {
                 list.version += 1;
                 list.check = None;
@@ -319,8 +325,9 @@ impl WatchLists {
     pub(super) fn retry_refused(&mut self, gained: &ChangedUsers) {
         self.recheck(gained, |list, access| match access {
             Access::NonContact => Some(Access::Unverified(None)),
-            // The list's unfinished check may have missed the new contact. Forget the earlier miss,
-            // so that this check alone cannot refuse the user.
+            // An earlier check did not find the user, and the list's unfinished check may have
+            // missed the new contact too. Two misses would refuse the user. So forget the earlier
+            // miss: the unfinished check alone cannot refuse them.
             Access::Unverified(Some(_)) if list.check.is_some() => Some(Access::Unverified(None)),
             Access::Unverified(_) | Access::Contact => None,
         });

@@ -31,8 +31,8 @@ pub(super) const ROWS_PER_ROUND: usize = 2048;
 /// Maximum number of users that are handled while a lock is held, or whose last-seen times are read
 /// in one batch.
 const BATCH_USERS_MAX: usize = 4096;
-/// Maximum number of read barriers on the slots of direct conversations that a check waits for
-/// before it refuses users as non-contacts.
+/// Before a check refuses users as non-contacts, it waits for read barriers on the slots of their
+/// direct conversations with the list's owner. This is the maximum number of those slots.
 const CATCH_UP_SLOTS_MAX: usize = 64;
 /// Timeout for those read barriers.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
@@ -167,7 +167,8 @@ impl WatchService {
     async fn advance_check(&self, mut running: RunningCheck) {
         let RunningCheck { owner, check, .. } = &mut running;
         if check.has_caught_up.is_none() {
-            // Read barriers are needed only if the check may refuse a user.
+            // Read barriers are needed only if the check may refuse a user. It can refuse only the
+            // users that an earlier check did not find either.
             let missed_before = &check.missed_before;
             check.has_caught_up =
                 Some(!missed_before.is_empty() && self.catch_up(owner, missed_before).await);

@@ -20,7 +20,8 @@ use super::*;
 use crate::directory::Directory;
 use crate::fanout::{Mailbox, SessionRegistry};
 
-/// Long enough for one round of checks, and too short for a second. Time is virtual.
+/// A span of virtual time that is long enough for one round of contact checks, and too short for
+/// two rounds.
 const MOMENT: Duration = Duration::from_millis(30);
 /// Long enough for any update.
 const SETTLE: Duration = Duration::from_secs(5);

@@ -1,5 +1,7 @@
-//! The JSON encoding of changes: `{"connection_id","changes":[…]}`. Each operation succeeds or
-//! fails separately, so each gets its own response frame.
+//! The JSON encoding of changes, such as edits, deletions and reactions:
+//! `{"connection_id","changes":[…]}`.
+//!
+//! Each operation succeeds or fails separately, so each gets its own response frame.
 
 use std::sync::Arc;
 

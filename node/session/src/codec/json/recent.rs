@@ -1,4 +1,5 @@
-//! Remembers the messages that a JSON connection has recently sent and received.
+//! Remembers the messages that a JSON connection has recently sent and received, so that most
+//! updates of their delivery status need no read of the shard.
 //!
 //! A status update concerns only the user's own messages, and usually the latest ones. With this
 //! record, the connection can tell without reading the shard that an update affects none of the
@@ -22,8 +23,10 @@ pub(super) struct OwnMessage {
     pub(super) message_id: MessageId,
     pub(super) order: OrderNumber,
     pub(super) at: Timestamp,
-    /// The most advanced status that the client has been sent for this message. It may be ahead of
-    /// the session's receipt watermarks.
+    /// The most advanced status that the client has been sent for this message.
+    ///
+    /// It may be ahead of the session's receipt watermarks, which are the seqs up to which the
+    /// session knows that the other members have received and read the conversation.
     pub(super) status: DeliveryStatus,
 }
 
@@ -37,13 +40,14 @@ struct Run {
     own: VecDeque<OwnMessage>,
 }
 
-/// The latest run of each conversation, the most recently active last.
+/// For each conversation, the latest run of consecutive messages. The most recently active
+/// conversation comes last.
 #[derive(Default)]
 pub(super) struct RecentMessages(Vec<Run>);
 
 impl RecentMessages {
-    /// Records a message. `own` is set if the user sent it. A message that is out of order starts a
-    /// new run.
+    /// Records a message. `own` is set if the user sent it. If the message does not directly follow
+    /// the last recorded one, it starts a new run, which replaces the conversation's previous run.
     pub(super) fn add(&mut self, conversation: ConversationId, seq: Seq, own: Option<OwnMessage>) {
         let run = self.take(conversation).filter(|run| run.last.next() == seq);
         let after = Seq(seq.0.saturating_sub(1));

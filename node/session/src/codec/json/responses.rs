@@ -56,7 +56,8 @@ impl RequestFrame {
 #[derive(Debug, Default)]
 pub(super) struct ResponseBatcher {
     next_tag: u64,
-    /// Keyed by the frame's first tag. Its other tags are consecutive.
+    /// The request frames, keyed by the tag of their first item. The tags of a frame's items are
+    /// consecutive.
     frames: BTreeMap<u64, RequestFrame>,
     confirmations: BTreeMap<u64, (ConversationId, Seq)>,
 }

@@ -1,10 +1,11 @@
 //! Sends JSON status updates: one item for each of the user's messages whose delivery status
 //! changed.
 //!
-//! A single cursor move can change the status of a conversation's whole history, so the queue holds
-//! seq ranges instead of messages. Each iteration of the driver's loop reads a few messages from
-//! those ranges, and the connection handles its other input and output in between. If a message
-//! gets several updates while it is still queued, they are merged and sent once.
+//! When another member advances their delivered or read cursor, that one move can change the status
+//! of a conversation's whole history. So the queue holds seq ranges instead of messages. Each
+//! iteration of the driver's loop reads a few messages from those ranges, and the connection
+//! handles its other input and output in between. If a message gets several updates while it is
+//! still queued, they are merged and sent once.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -62,8 +63,8 @@ impl StatusQueue {
 }
 
 impl JsonCodec {
-    /// Queues a status update. Also notes it on the responses that are still pending, so that they
-    /// do not later report an older status.
+    /// Queues a status update. Also records the update in the pending responses to the client's
+    /// sends, so that those responses do not later report an older status.
     pub(super) fn queue_status(&mut self, update: StatusUpdate) {
         if let Some((_, up_to)) = update.affected.newest() {
             self.responses.record_progress(update.conversation, up_to);
@@ -75,8 +76,8 @@ impl JsonCodec {
         !self.status_queue.order.is_empty() || !self.awaiting_status.is_empty()
     }
 
-    /// Removes and returns the next update. The driver then reads the newest of the messages that
-    /// it affects.
+    /// Removes and returns the next status update. The driver then reads the newest of the messages
+    /// whose status the update changes.
     pub(crate) fn pop_status(&mut self) -> Option<StatusUpdate> {
         self.status_queue.pop()
     }

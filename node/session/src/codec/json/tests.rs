@@ -372,8 +372,8 @@ async fn status_that_is_read_for_a_retry_holds_for_earlier_acknowledgements() {
         );
     }
     codec.flush(now, &mut out);
-    // Simulate a delivery confirmation that is applied between the status reads for the two
-    // retries, so that only the read for message 3 sees it.
+    // Simulate the reads of the statuses for the two retried messages. A delivery confirmation is
+    // applied between the two reads, so only the read for message 3 sees it.
     let read = |(id, known): (chat::CanonicalId, proto::DeliveryStatus)| {
         let status = proto::DeliveryStatus { delivered: id.seq.0 == 3, ..known };
         ((id.conversation, id.seq), Ok(status))
@@ -474,8 +474,9 @@ async fn catch_up_frames_of_edited_messages_fit_frame_limit() {
 #[tokio::test(start_paused = true)]
 async fn catch_up_frames_are_small_enough_for_slow_readers() {
     const MANY: usize = 4000;
-    /// A frame of this size takes three seconds on the slowest supported connection. A reader that
-    /// is silent for five seconds is considered dead.
+    /// A frame must arrive within five seconds, because a client that is silent for that long is
+    /// considered dead. A frame of this size takes three seconds on the slowest supported
+    /// connection.
     const FRAME_BYTES_LIMIT: usize = 19 << 10;
     let (fake, context, alice, bob) = setup();
     for number in 1..=MANY {
@@ -513,7 +514,8 @@ async fn catch_up_skips_the_devices_own_messages() {
     let missed = frame["messages"][0]["payload"].as_array().expect("a list");
     let texts: Vec<&Value> = missed.iter().map(|item| &item["messageText"]).collect();
     assert_eq!(texts, ["b3", "p5"], "{frame}");
-    // From now on, messages from the device's other connections are delivered.
+    // A message that the same device sends on another connection after this connection has opened
+    // must be delivered.
     fake.send_direct(&alice, "bob", "a7");
     assert_eq!(conn.next_items().await[0]["messageText"], "a7");
     drop(conn);
@@ -970,8 +972,8 @@ async fn status_of_a_recent_message_is_reported_without_reading_rows() {
                 expected
             );
         }
-        // Only the first status update of each conversation reads rows, to get the conversation's
-        // watermarks.
+        // Only the first status update of each conversation reads rows. It needs the conversation's
+        // watermarks: the seqs up to which the other members have received and read it.
         assert_eq!(fake.tables.take_rows_read() == 0, seq > 1, "message {seq}");
     }
 }

@@ -1,5 +1,5 @@
-//! Tests of change delivery: without gaps, once per connection, and each after the messages that
-//! preceded it.
+//! Tests of the delivery of changes, such as edits and reactions. Changes must arrive without gaps,
+//! once per connection, and each after the messages that preceded it.
 
 use ::delivery::fanout::TypingEvent;
 use chat::{Change, ChangeKind};
@@ -79,8 +79,8 @@ fn old_changes_come_first_and_gaps_are_read() {
     script.expect_idle();
 }
 
-/// A session whose client did not ask for old changes. Three changes exist, and the device has
-/// confirmed `confirmed` of them.
+/// Returns a session whose client did not ask for the changes made before it connected. Three
+/// changes exist, and the device has confirmed `confirmed` of them.
 fn skipping_old_changes(confirmed: u64, early_change: Option<Change>) -> Script {
     let mut script = Script::authenticated();
     script.session.skip_old_changes();

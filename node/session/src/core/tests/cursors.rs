@@ -32,7 +32,8 @@ impl Script {
         self.session.handle_outcome(ticket, Ok(Outcome::Accepted(commit)));
     }
 
-    /// Confirms that `seq` was read, and expects the response to have the leader's `cursor`.
+    /// Confirms that `seq` was read, lets the leader answer with `cursor`, and expects the response
+    /// to the client to have that cursor.
     fn confirm_at_leader(&mut self, seq: u64, cursor: Watermarks) {
         self.confirm(seq, READ);
         let (ticket, _) = self.expect_proposal();

@@ -228,7 +228,9 @@ async fn rejoined_member_gets_no_duplicates_on_same_connection() {
     assert!(matches!(script.session.poll_action(), Some(Action::RefreshPosition(_))));
     script.session.handle_position(conversation(), None);
     script.expect_idle();
-    // The rejoined member may see the whole history, and the device has confirmed nothing.
+    // The user rejoins. They may see the whole history, and the device has confirmed nothing, so
+    // its position starts at seq 1. Delivery must still continue after the messages that this
+    // connection has already sent.
     script.session.handle_position(conversation(), Some(position_at(1, 6)));
     script.answer_read(5, &[from_bob(6)]);
     script.expect_stored(&[6], false);
@@ -391,8 +393,9 @@ async fn own_message_with_inline_status_waits_for_fresh_replica() {
     script.answer_read(5, &[from_phone(6), from_bob(7), from_bob(8)]);
     script.expect_stored(&[6, 7, 8], true);
     assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
-    // A hint always shows its message as undelivered, which may be outdated by the time that the
-    // hint arrives. So the session reads the message from the replica instead.
+    // This message is from the user's other device, so its delivery status matters. A hint always
+    // shows its message as undelivered, which may be outdated by the time that the hint arrives. So
+    // the session reads the message from the replica instead.
     script.session.handle_hint(hint(from_phone(9)));
     script.answer_read(8, &[from_phone(9)]);
     script.expect_stored(&[9], false);
@@ -403,9 +406,9 @@ async fn own_message_with_inline_status_waits_for_fresh_replica() {
 async fn stale_hint_does_not_move_status_backward() {
     let mut script = Script::open(&[(4, 3)]);
     assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
-    // Bob has read all three messages. Another node may already have reported that, so this
-    // connection must not report less. The hint below covers only the first message, because it was
-    // queued while this node was lagging.
+    // Bob has read all three messages. Another node may already have reported that to the client,
+    // so this connection must not report fewer messages as read. The hint below says only that he
+    // has read the first message, because it was queued while this node was lagging.
     script.session.handle_hint(read_by_bob());
     script.answer_watermarks(&watermarks_after(3));
     match script.next_output() {
@@ -414,7 +417,8 @@ async fn stale_hint_does_not_move_status_backward() {
         }
         other => panic!("expected a status, got {other:?}"),
     }
-    // From now on hints are trusted, and a late one does not lower the watermarks.
+    // The watermarks have now been read from the replica, so the session uses later hints without
+    // another read. An outdated hint must not lower the watermarks.
     script.session.handle_hint(read_by_bob());
     match script.next_output() {
         SessionOutput::Status(update) => {

@@ -1,6 +1,10 @@
 //! Compatibility with the way that version 0.2 read long conversation lists. It is used until no
 //! conversation relies on it any more (decision 0096).
 //!
+//! An entry of a conversation list can hold a summary of an idle conversation. When that
+//! conversation changes, it normally *wakes* its members' entries, so that their outdated summary
+//! is no longer used.
+//!
 //! Below feature level 3, a conversation that changes is only marked as *active*. It does not wake
 //! its members' list entries. A request for a long list must therefore first ask every shard for
 //! the user's active conversations.
@@ -25,9 +29,9 @@ use crate::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 
 /// Roughly how many list entries one shard wakes concurrently.
 ///
-/// Between the removal of a conversation's active mark and the wake of a member's list entry, the
-/// list shows that entry's outdated summary. With this limit, that period lasts only about one
-/// commit.
+/// A conversation's active mark is removed before its members' list entries are woken. In between,
+/// their lists show an outdated summary of the conversation. With this limit, that period lasts
+/// only about one commit.
 const CONCURRENT_ENTRIES: usize = 256;
 
 /// In the shards that this node is responsible for, removes the active marks that version 0.2 put
@@ -93,8 +97,8 @@ impl Query for ReadNoneActive {
 
     fn run(&self, shard: &LocalShard) -> Result<Option<u16>, QueryError> {
         let is_empty = shard.active_index()?.page(None, 1).is_empty();
-        // Once this shard handle has been released, its index is no longer updated, so an empty
-        // index proves nothing.
+        // An empty index counts only if the shard has not been split, replaced or moved away since
+        // this handle was obtained. After that, the handle's index is no longer updated.
         Ok((is_empty && !shard.is_released()).then(|| shard.slots().end))
     }
 }
@@ -188,8 +192,8 @@ impl Query for ReadActive {
 
     fn run(&self, shard: &LocalShard) -> Result<ActiveInShard, QueryError> {
         let ids = shard.active_index()?.of_member(&self.user);
-        // Once this shard handle has been released, its index is no longer updated and may be
-        // stale.
+        // If the shard has been split, replaced or moved away since this handle was obtained, the
+        // handle's index is no longer updated. The result may then be stale.
         if shard.is_released() {
             return Err(StoreError::NotLocal { slot: self.slot }.into());
         }

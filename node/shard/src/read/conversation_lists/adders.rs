@@ -1,5 +1,5 @@
-//! Limits what one user (the *adder*) can add to another user's list, and finds the additions to
-//! undo when the adder is blocked.
+//! Limits what one user (the *adder*) can add to another user's conversation list, and finds the
+//! additions to undo when the adder is blocked.
 //!
 //! Anybody can add Ann to a group or a channel, which allows two attacks. An attacker could use up
 //! the number of groups that she may be added to in a day, so that her friends cannot add her. He
@@ -7,12 +7,12 @@
 //!
 //! So each adder may use only a share of her daily limit of groups, and may add only a limited
 //! number of channels. The channel limit counts all channels that he added, including those that
-//! Ann reads. If it counted only unread ones, he could tell from a refusal whether she has read
+//! Ann reads. If it counted only unread channels, he could tell from a refusal whether she has read
 //! one.
 //!
 //! The limits are checked before the addition is committed, so concurrent requests can exceed them.
-//! But every entry records its adder, and blocking him undoes all of his additions that Ann has not
-//! used.
+//! But every list entry records its adder, and blocking him undoes all of his additions that Ann
+//! has not used.
 
 use chat::limits::{CHANNELS_PER_ADDER_MAX, UNSOLICITED_GROUPS_PER_ADDER_MAX};
 use chat::{Adder, ConversationId, ListIndex, ListTarget, Role, Seq, Timestamp, UserHash, UserId};
@@ -26,7 +26,8 @@ use crate::read::history::batch::{KeyRead, read_available, read_keys};
 use crate::read::query::Recency;
 use crate::state::ShardReader;
 
-/// Decides which ordinary groups Ann leaves when she blocks Bob.
+/// The threshold that decides whether Ann also leaves ordinary groups (those that are not channels)
+/// when she blocks Bob.
 ///
 /// Consider the groups that Bob added her to and that she has not used. If there are at most this
 /// many, she stays in them, since they may well be groups of friends. If there are more, all of
@@ -43,8 +44,8 @@ pub struct UnusedGroup {
 }
 
 impl ConversationLists {
-    /// Checks that `adder` is still within the per-adder limits on the lists of `users`, whom they
-    /// are about to add to a new group or channel. Needs feature level 3.
+    /// Checks that `adder` may add `users` to a new group or channel without exceeding the
+    /// per-adder limits on their lists. Needs feature level 3.
     ///
     /// # Errors
     /// `too_many_conversations`, or an error that prevented the check.
@@ -65,8 +66,9 @@ impl ConversationLists {
             } else {
                 continue;
             };
-            // If the user is already a member, this may be a retry of a request that has succeeded,
-            // which must not be rejected.
+            // The limit is reached, so refuse the request unless `user` is already a member. In
+            // that case, it may be a retry of a request that has succeeded, which must not be
+            // rejected.
             if !self.is_member_now(id, adder, user).await? {
                 let detail =
                     format!("you have added {user} to {limit} {what}; invite them instead");
@@ -98,9 +100,9 @@ impl ConversationLists {
         let mut pages = ListPages::after(user, None);
         while let Some(page) = pages.next_page(&self.shards).await? {
             for (id, entry) in page {
-                // An entry written by version 0.2 does not record its adder. Channels are always
-                // live, so a live entry of this kind may be a channel that the blocked user added.
-                // Treat it as a candidate.
+                // An entry written by version 0.2 does not record its adder. Treat such an entry as
+                // a candidate if it is live (not dormant). The entries of channels are always live,
+                // so it may be a channel that `adder` added.
                 let may_be_his = entry.adder.map_or(entry.is_live(), |named| named.user == hash);
                 if may_be_his && !entry.pinned && matches!(entry.to, ListTarget::Group(_)) {
                     candidates.push(Candidate { id, names_adder: entry.adder.is_some() });
@@ -160,7 +162,7 @@ impl KeyRead for ReadAdditions {
     }
 }
 
-/// A group in a list, which the blocked user may have added.
+/// A group in a user's conversation list that the blocked user may have added them to.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Candidate {
     id: ConversationId,
@@ -168,8 +170,8 @@ pub(super) struct Candidate {
     names_adder: bool,
 }
 
-/// Returns a group only if `adder` has added `user` to it, and `user` has neither read it nor
-/// written in it.
+/// A query that returns a group only if `adder` has added `user` to it, and `user` has neither read
+/// it nor written in it.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadUnused {
     user: UserId,

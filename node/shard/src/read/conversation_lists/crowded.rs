@@ -1,4 +1,8 @@
-//! Decides when the idle entries of a list are made dormant (`docs/design/inbox.md`).
+//! Decides when the idle entries of a conversation list are made dormant (`docs/design/inbox.md`).
+//!
+//! For a *live* entry, a request must look up the conversation in its shard. A *dormant* entry
+//! holds a summary of the conversation instead, until a change of the conversation *wakes* the
+//! entry.
 //!
 //! Making an entry dormant and waking it again costs several commands. That is worthwhile only for
 //! a *crowded* list: one with so many live entries that looking them up makes requests expensive.
@@ -7,7 +11,7 @@
 //! A replica learns of a crowded list in two ways: a request finds many live entries, or the
 //! replica applies commands that add or wake entries. In the second case it is possible that nobody
 //! reads the list, so the replica waits longer before it acts. All of this state is only in memory.
-//! If a list is forgotten, the next request for it notices it again.
+//! If the replica forgets a crowded list, it notices the list again at the next request for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,10 +21,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// If no request has found a list crowded, the worker waits longer before it makes the list's
-/// entries dormant: the list's idle time multiplied by this factor.
+/// entries dormant. It then waits for the list's idle time multiplied by this factor.
 const UNREQUESTED_DELAY_FACTOR: u32 = 20;
-/// The most lists that one replica tracks. Once it tracks half this many, all of them become due
-/// for processing at once.
+/// Maximum number of lists that one replica tracks. Once it tracks half this many, all of them
+/// become due for processing at once.
 const LISTS_MAX: usize = 32_768;
 
 /// The thresholds that decide when list entries become dormant. Only the simulator changes them.
@@ -58,11 +62,13 @@ pub struct CrowdedLists {
     lists: Mutex<BTreeMap<UserId, Notice>>,
 }
 
-/// The evidence that a replica has seen that a list may be crowded.
+/// What a replica has observed that suggests that a list may be crowded.
 struct Notice {
     since: Instant,
-    /// How many entries were added or woken after `since`. The count may be too high: when a stored
-    /// summary shows that a device is behind, the shard emits the same event as for a wake.
+    /// How many entries were added or woken after `since`.
+    ///
+    /// The count may be too high, because it is based on an event that the shard also emits in
+    /// another case: when it stores a summary that shows that a device is behind.
     additions: usize,
     /// When the list becomes due for processing, if a request has found it crowded. This is the
     /// earliest time at which the conversations that the request saw can count as idle.
@@ -107,9 +113,10 @@ impl CrowdedLists {
     /// Stops tracking the lists that are due, and returns those that this replica should process.
     ///
     /// Every replica sees the additions to a list. To avoid duplicate work, a list that was noticed
-    /// only through additions is returned only if this replica `is_leader`. Lists that are
-    /// `in_progress` stay tracked until their current pass ends, because a second pass would repeat
-    /// the work of the first.
+    /// only through additions is returned only if `is_leader` is set.
+    ///
+    /// `in_progress` has the lists that are being processed now. They stay tracked until that pass
+    /// ends, because a second pass would repeat the work of the first.
     pub fn take_due(&self, is_leader: bool, in_progress: &BTreeSet<UserId>) -> Vec<UserId> {
         let now = Instant::now();
         let mut lists = self.lists.lock();

@@ -1,4 +1,8 @@
-//! Makes the idle entries of a crowded list dormant (`docs/design/inbox.md`).
+//! Makes the idle entries of a crowded conversation list dormant (`docs/design/inbox.md`).
+//!
+//! A *dormant* entry holds a summary of its conversation, so requests need not look the
+//! conversation up. To *wake* an entry is to make it *live* again, after which its summary is no
+//! longer used.
 //!
 //! There are four steps, and their order is what keeps the list correct:
 //!
@@ -57,14 +61,15 @@ pub async fn make_idle_entries_dormant(
     let last_uses = read_each(shards, Recency::Monotonic, &ReadLastUse {}, &live).await;
     let last_uses = live.into_iter().zip(last_uses);
     let last_uses = Vec::from_iter(last_uses.filter_map(|(id, at)| Some((id, at.ok()??))));
-    // Channels are not counted here. They are always live, so having many channels is no reason to
-    // make the other entries dormant.
+    // Do nothing unless the list is crowded. `last_uses` has no channels, so they do not count.
+    // Channels are always live, and having many of them is no reason to make the other entries
+    // dormant.
     if last_uses.len() <= limits.live_max {
         return Ok(());
     }
     let (idle_time, now) = (limits.idle_time_with(last_uses.len()), clock.now());
-    // A last use that lies far in the future must come from a wrong clock. Count that conversation
-    // as idle too.
+    // Also count a conversation as idle if the time of its last use is far in the future. Such a
+    // time must come from a wrong clock.
     let is_idle = |at: &Timestamp| u128::from(now.0.abs_diff(at.0)) >= idle_time.as_millis();
     let idle = Vec::from_iter(last_uses.iter().filter(|(_, at)| is_idle(at)).map(|(id, _)| *id));
     for ids in idle.chunks(CONCURRENT_ENTRIES) {

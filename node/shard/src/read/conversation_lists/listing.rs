@@ -1,10 +1,13 @@
 //! Answers requests for a user's conversations: a page of them, the changes since a token, and the
 //! total of unread messages.
 //!
+//! Each entry of the user's conversation list is either *dormant*, and holds a current summary of
+//! its conversation, or *live*.
+//!
 //! A request reads in three steps. It first reads a [window](ListWindow) of the list from the
-//! user's shard. It then reads the state of each live conversation from that conversation's shard.
-//! Finally, for the conversations that end up on the page, it reads the data that the client
-//! displays in each row.
+//! user's shard. For each live entry, it then reads the conversation's state from that
+//! conversation's shard. Finally, for the conversations that end up on the page, it reads the data
+//! that the client displays in each row.
 //!
 //! If a conversation's shard is unavailable, both its state and its row data are missing, so the
 //! page lists that conversation separately.
@@ -24,10 +27,11 @@ use crate::read::history::batch::{KeyRead, read_available, read_keys};
 use crate::read::history::scan::{PAGE_BYTES_MAX, PageSize};
 use crate::read::query::{Recency, Shards};
 
-/// A token records which live entry the previous page of changes ended at. This is how long that
-/// position stays valid. Afterwards, the next page starts again at the first live entry.
+/// How long a token's cursor stays valid. The cursor names the live entry at which the previous
+/// page of changes ended. Once it has expired, the next page starts again at the first live entry.
 const CURSOR_TTL_MS: u64 = 30_000;
-/// The most attempts to read the unread total. The read is repeated if entries change during it.
+/// Maximum number of attempts to read the unread total. The read is repeated if list entries change
+/// during it.
 const TOTAL_ATTEMPTS: usize = 3;
 
 /// Selects a page of a user's conversations.
@@ -81,10 +85,10 @@ pub async fn unread_total(
 ) -> Result<UnreadTotal, Problem> {
     let recency = recency.pinned();
     let read = || ListWindow::read(shards, user, Selection::Nothing, recency, None);
-    // The list's head stores a sum of the unread counts in all summaries, including the outdated
-    // summaries of live entries. The code below subtracts the latter. That is only correct if the
-    // head and the live entries come from the same version of the list, so read again if they do
-    // not.
+    // `window.head` has the sum of the unread counts in all entries' summaries. The summaries of
+    // live entries are outdated, so the code below subtracts their counts from that sum. That is
+    // only correct if the head and the live entries come from the same version of the list. If they
+    // do not, read again.
     let is_torn = |window: &ListWindow| {
         !window.is_whole_list && window.live.iter().any(|it| it.version > window.head.version)
     };
@@ -177,9 +181,9 @@ impl ConversationLists {
         let is_incomplete = !window.unavailable.is_empty();
         let mut page = ListPage { is_incomplete, ..ListPage::default() };
         page.token.version = window.head.version;
-        // A monotonic read may be stale. If a client asked for the changes since such a read, it
-        // could miss a change permanently. The token of a monotonic read therefore gets no owner,
-        // so that a request for changes refuses it.
+        // Set the token's owner, unless the read was only monotonic. Such a read may be stale, and
+        // a client that asked for the changes since then could miss a change permanently. A request
+        // for changes refuses a token that has no owner.
         if recency != Recency::Monotonic {
             page.token.owner = owner;
         }
@@ -198,8 +202,8 @@ impl ConversationLists {
                 Lookup::Unavailable | Lookup::Left => {}
             }
         }
-        // Apply the filter even to the entries that the list's shard has already selected. That
-        // shard's node may run version 0.2, which ignores the tag in the filter.
+        // Apply the filter again to the entries that the user's shard has already selected. That
+        // shard's node may run version 0.2, which ignores the filter's tag.
         entries.retain(|entry| {
             filter.admits(entry) && after.is_none_or(|after| entry.sort_key() < after)
         });
@@ -233,7 +237,7 @@ impl ConversationLists {
     }
 
     /// Returns those of `entries` whose names match. As long as there are too few matches to fill
-    /// the page, it reads further entries from the list and advances the end of `window`.
+    /// the page, it reads further entries from the list and advances `window.page_end`.
     async fn search(
         &self,
         user: &UserId,
@@ -249,8 +253,8 @@ impl ConversationLists {
             seen.extend(entries.iter().map(|entry| entry.id));
             let mut matches = find_by_name(&self.shards, user, entries, name).await?;
             found.append(&mut matches.found);
-            // Thousands of entries may be unreadable. Reporting one page of them is enough to tell
-            // the client that matches may be missing.
+            // Report at most one page of unavailable entries, although there may be thousands. That
+            // is enough to tell the client that matches may be missing.
             let space = request.limit.saturating_sub(page.unavailable.len());
             page.unavailable.extend(matches.unavailable.into_iter().take(space));
             let is_full = found.iter().filter(|it| window.covers(it)).count() > request.limit;
@@ -264,8 +268,8 @@ impl ConversationLists {
             window.page_end = next.page_end;
             let is_before =
                 |entry: &ListEntry| request.after.is_none_or(|it| entry.sort_key() < it);
-            // Search the live entries too. An entry that was woken since the first step of the
-            // search has left the index of dormant entries, and is now among the live ones.
+            // Search the live entries too. `next.selected` has only dormant entries, and an entry
+            // may have changed from dormant to live since the search began.
             entries = next.selected.into_iter().chain(next.live).collect();
             entries
                 .retain(|it| !seen.contains(&it.id) && request.filter.admits(it) && is_before(it));
@@ -273,12 +277,12 @@ impl ConversationLists {
         Ok(found)
     }
 
-    /// Returns up to `limit` entries of `user` that have changed after `since`. The reads are
-    /// linearizable.
+    /// Returns up to `limit` list entries of `user` that have changed since the token `since` was
+    /// issued. The reads are linearizable.
     ///
     /// # Errors
-    /// `cursor_expired` if the token is not of this `owner`, and `unavailable` if the user's shard
-    /// cannot be read.
+    /// `cursor_expired` if the token does not belong to `owner`, and `unavailable` if the user's
+    /// shard cannot be read.
     pub async fn changes(
         &self,
         user: &UserId,
@@ -299,7 +303,9 @@ impl ConversationLists {
         let token = ListToken { owner, version: since.version, ..ListToken::default() };
         let is_incomplete = !window.unavailable.is_empty();
         let mut page = ListPage { token, is_incomplete, ..ListPage::default() };
-        // Live entries come first, each with its stamp: a short hash of the conversation's state.
+        // Collect the changed entries. The live ones come first. Each has a stamp, which is a short
+        // hash of the conversation's state, and counts as changed if the token does not have that
+        // stamp.
         let mut changed: Vec<(ListEntry, Option<Stamp>)> = Vec::new();
         let states = self.live_states(user, &window, recency).await?;
         for (entry, state) in window.live.iter().zip(states) {
@@ -344,7 +350,8 @@ impl ConversationLists {
         let summaries = self.summaries(user, window, &entries).await?;
         let mut size = PageSize::new(PAGE_BYTES_MAX);
         let mut last_live = None;
-        // The token's version must not advance past a change that could not be read.
+        // Whether a changed entry could not be read. The list version in the token must not advance
+        // past such an entry.
         let mut is_blocked = false;
         for ((entry, stamp), summary) in changed.into_iter().zip(summaries) {
             let ListEntry { id, version, .. } = entry;
@@ -362,9 +369,9 @@ impl ConversationLists {
                 }
                 Lookup::Left => page.removed.push(id),
                 Lookup::Unavailable => {
-                    // Only an unavailable dormant entry stops the token's version from advancing.
-                    // For an unavailable live entry, the token gets no stamp (state hash), so a
-                    // later request will report that entry anyway.
+                    // If the entry is dormant, stop the token's version from advancing, so that a
+                    // later request reports the entry. A live entry does not need that. Its stamp
+                    // (state hash) is left out of the token, so a later request reports it anyway.
                     is_blocked |= !window.is_live(id);
                     if !page.unavailable.iter().any(|named| named.id == id) {
                         page.unavailable.push(entry);
@@ -411,9 +418,10 @@ impl ConversationLists {
         let read = ReadState::new(user, &window.live);
         let remaining = window.remaining(recency);
         let mut states = look_up(&self.shards, window, remaining, &read, &window.live).await?;
-        // The list may name a conversation that the user joined after this request's read barrier
-        // on the conversation's shard. It would then look as if the user had left. Read such
-        // conversations again, with a new barrier.
+        // If the user seems to have left a conversation, read it again with a new read barrier. The
+        // user may instead have joined it after this request's barrier on the conversation's shard.
+        // The list would then name the conversation, while the state that was read does not have
+        // the user as a member yet.
         let is_unsure =
             |state: &Lookup<_>| recency != Recency::Monotonic && matches!(state, Lookup::Left);
         let unsure = window.live.iter().zip(&states).filter(|(_, state)| is_unsure(state));

@@ -1,8 +1,9 @@
-//! Finds the *live* entries of a list: those whose conversation a request must look up
+//! Finds the *live* entries of a conversation list: those whose conversation a request must look up
 //! (`docs/design/inbox.md`).
 //!
-//! Every other entry stores a summary of its conversation. That summary is up to date, unless the
-//! conversation has just changed and the command that wakes the entry is still in flight.
+//! Every other entry is *dormant*, and stores a summary of its conversation. When the conversation
+//! changes, it sends a command that *wakes* the entry, which makes it live. So a dormant entry's
+//! summary is up to date, unless that command is still in flight.
 //!
 //! A short list is read whole, in one scan, and all of its entries count as live. A long list has
 //! an index of its live entries.
@@ -21,7 +22,7 @@ use crate::routing::router::UNAVAILABLE;
 
 /// The result of [`live_entries`].
 pub struct LiveEntries {
-    /// The list's head. It is read before `entries`, so they may be newer than it.
+    /// The list's head row. It is read before `entries`, so the entries may be newer than the head.
     pub head: ListHead,
     /// In ascending order of conversation.
     pub entries: Vec<(ConversationId, ConversationListEntry)>,
@@ -33,8 +34,8 @@ pub struct LiveEntries {
 /// made dormant.
 ///
 /// `active` holds the conversations that have changed without waking their entries, which happens
-/// only [during an upgrade](super::activity_0_2). Returns `None` if the list is long and `active`
-/// is unknown.
+/// only [during an upgrade](super::activity_0_2). It is `None` if those conversations are unknown.
+/// The function then returns `None` if the list is long.
 ///
 /// # Errors
 /// On a storage error.
@@ -50,8 +51,9 @@ pub fn live_entries(
         return Ok(Some(LiveEntries { head, entries, is_whole_list: true }));
     }
     let Some(active) = active else { return Ok(None) };
-    // Read the index of live entries before the head. If an entry becomes dormant after the head is
-    // read, it is then still among the results, with a version that is newer than the head's.
+    // Read the index of live entries before the list's head row. An entry that becomes dormant
+    // after the head is read is then still among the results. Its version is newer than the head's,
+    // which shows that the two reads do not match.
     let live = shard.list_index(user, ListIndex::Live, None, usize::MAX)?;
     let head = shard.list_head(user)?;
     shard.crowded_lists().record_request(user, live.len());

@@ -76,8 +76,10 @@ pub(super) struct Title {
     users: Vec<UserId>,
 }
 
-/// Reads the title of a group as `user` sees it: the group's name, or else its other members, or
-/// else its id. A small managed group shows both name and members, as in "Road bike · Ben".
+/// Reads the title of a group as `user` sees it.
+///
+/// The title is the group's name. Without a name it is the other members, and without those it is
+/// the group's id. A small managed group shows both name and members, as in "Road bike · Ben".
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadTitle {
     user: UserId,

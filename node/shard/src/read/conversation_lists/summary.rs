@@ -236,8 +236,8 @@ pub struct ConversationSummary {
     pub is_hidden: bool,
 }
 
-/// The newest message that the user may see. If it is a handshake, its key material is removed,
-/// because a page of handshakes would be very large.
+/// The newest message that the user may see. If it is an MLS handshake, its key material is
+/// removed, because a page with many handshakes would otherwise be very large.
 #[derive(Serialize, Deserialize)]
 pub struct LastMessage {
     /// The message as it was sent.
@@ -291,8 +291,9 @@ impl LastMessage {
         message.body.encrypted = message.body.encrypted.take().map(strip_key_material);
         let messages = std::slice::from_ref(&message);
         let mut patches = history::patches(replica, message.conversation, &view.head, messages)?;
-        // Only the receipt counts of a group need the sender's progress. For a direct conversation,
-        // the view that was already read is enough.
+        // Determine the message's delivery status. In a group, the status includes receipt counts,
+        // which need a read of the sender's progress. In a direct conversation, `view` already has
+        // everything.
         let statuses = match view.head.kind {
             ConversationKind::Direct { .. } => DeliveryStatuses::new(Some(view.clone())),
             ConversationKind::Group { .. } => DeliveryStatuses::read(replica, messages)?,

@@ -1,7 +1,9 @@
-//! The token with which a client asks what has changed in its list.
+//! The token with which a client asks what has changed in its conversation list.
 //!
-//! A dormant entry changes only together with the list's version. A live one does not, so the
-//! token also has a [`Stamp`] of each live entry as the client has seen it. No node keeps any state.
+//! A dormant entry, which holds a summary of an idle conversation, changes only together with the
+//! list's version. So the version in the token shows which dormant entries have changed. The
+//! conversation of a live entry can change without a new list version. So the token also has a
+//! [`Stamp`] (a short hash) of each live entry as the client has seen it. No node keeps any state.
 //!
 //! ```text
 //! format u8 | owner 8 | version u64 | has cursor u8 [ at u64 | conversation 16 ] | stamp 6 ...
@@ -14,8 +16,8 @@ use chat::{ConversationId, ListVersion, Timestamp, UserId};
 use sha2::{Digest as _, Sha256};
 
 const FORMAT: u8 = 1;
-/// The most stamps in a token, so that the token fits in a URL. A live entry that has no stamp in
-/// the token is always reported as changed.
+/// Maximum number of stamps in a token, so that the token fits in a URL. A live entry that has no
+/// stamp in the token is always reported as changed.
 const STAMPS_MAX: usize = 128;
 
 /// A hash of everything that a response contains about one entry, except for profiles.
@@ -40,8 +42,8 @@ pub struct ListToken {
     pub(super) owner: TokenOwner,
     /// The client has seen every change of the list up to this version.
     pub(super) version: ListVersion,
-    /// Set between two pages of changes: the time at which the last live entry was reported, and
-    /// that entry's id.
+    /// Where the next page of changes continues among the live entries: the time at which the last
+    /// live entry was reported, and that entry's id. Only set if more pages follow.
     pub(super) cursor: Option<(Timestamp, ConversationId)>,
     pub(super) stamps: BTreeSet<Stamp>,
 }

@@ -1,5 +1,5 @@
-//! Reads the part of a user's list that one request needs: the [live](super::live) entries, and a
-//! selection of the others from the list's indexes.
+//! Reads the part of a user's conversation list that one request needs: the [live](super::live)
+//! entries, and a selection of the other entries from the list's indexes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -21,14 +21,17 @@ use crate::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 #[cfg(feature = "testing")]
 use crate::routing::rpc::SimulatedField;
 
-/// The most entries that one page skips because they do not match its filter. At this limit the
-/// page ends early.
+/// Maximum number of entries that one page skips because they do not match its filter. At this
+/// limit the page ends early.
 const FILTERED_MAX: usize = 1024;
-/// The most entries that one search for pending notifications returns, newest first. Once the user
-/// has been notified of those or has read them, a later search finds the older entries.
+/// Maximum number of entries that one search for pending push notifications returns. It returns the
+/// newest ones.
+///
+/// A later search finds the older entries, once the user has been notified of the newer ones or has
+/// read them.
 const UNNOTIFIED_MAX: usize = 1024;
-/// The most removed entries that are reported to a client whose token has version 0, which means
-/// that it was issued before the list had versions.
+/// Maximum number of removed entries that are reported to a client whose token has version 0. Such
+/// a token was issued before the list had versions.
 const FORMER_MAX: usize = 10_000;
 
 /// Sort key of the list: time of the last activity, with the id as a tie-breaker so that pages
@@ -74,8 +77,11 @@ impl ListFilter {
         *self == Self { encrypted: Some(true), ..Self::default() }
     }
 
-    /// Returns the smallest indexes that together contain all matching entries. The filter's tag is
-    /// ignored here: if there is a tag, the caller reads that tag's index instead.
+    /// Returns the list indexes to read for this filter: the smallest ones that together contain
+    /// all matching entries.
+    ///
+    /// The filter's tag is ignored here. If there is a tag, the caller reads that tag's index
+    /// instead.
     fn indexes(&self) -> &'static [ListIndex] {
         match self {
             Self { pinned: Some(true), .. } => &[ListIndex::Pinned],
@@ -176,7 +182,7 @@ pub(super) enum Selection {
         after: ListVersion,
         limit: usize,
     },
-    /// Those that are not live and may need a push notification.
+    /// The entries that are not live and may need a push notification.
     Unnotified,
 }
 
@@ -208,7 +214,7 @@ pub(super) struct ListWindow {
 }
 
 impl ListWindow {
-    /// Reads the window of `user`. `timeout` is that of [`query_within`].
+    /// Reads the window of `user`. `timeout` is passed to [`query_within`].
     ///
     /// # Errors
     /// `unavailable` if the user's shard cannot be read.
@@ -233,10 +239,10 @@ impl ListWindow {
                 Self { unavailable: active.unavailable, ..window }
             }
         };
-        // The list may hold a summary that was stored after this request began. Reading that
-        // conversation as of the request's start could return a state older than the summary. The
-        // client would keep that state, because no later change of the list would correct it. So
-        // for a long list, read the conversations as of now.
+        // For a long list, the conversations must be read as of now, not as of the request's start.
+        // The list may hold a summary that was stored after this request began. A read as of the
+        // request's start could then return a state that is older than the summary. The client
+        // would keep that outdated state, because no later change of the list would correct it.
         window.after_summaries = (!window.is_whole_list).then(|| recency.renewed().pinned());
         if let Some(Recency::Since(since)) = window.after_summaries {
             let ids = window.selected.iter().map(|entry| entry.id);
@@ -255,7 +261,8 @@ impl ListWindow {
         self.after_summaries.unwrap_or(recency)
     }
 
-    /// Returns whether `entry` sorts within the range for which the page's selection is complete.
+    /// Returns whether `entry` is recent enough to lie within the range of sort keys that has been
+    /// read completely, which ends at `page_end`.
     pub(super) fn covers(&self, entry: &ListEntry) -> bool {
         self.page_end.is_none_or(|end| entry.sort_key() >= end)
     }
@@ -391,8 +398,8 @@ impl ReadWindow {
             changes.truncate(limit);
             window.changes_end = changes.last().map(|(version, _)| *version);
         }
-        // An entry that was removed at version 0 left no row in the change index, so read those
-        // removals separately.
+        // An entry that was removed while the list was at version 0 left no row in the index of the
+        // list's changes. So read those removals separately.
         if after == ListVersion(0) {
             let former = shard.former_list_entries(&self.user, FORMER_MAX)?;
             changes.splice(..0, former.into_iter().map(|id| (after, id)));
@@ -403,8 +410,8 @@ impl ReadWindow {
                 Some(entry) if entry.version == version && version > after => {
                     window.selected.push(ListEntry::new(id, entry));
                 }
-                // The conversation has since been added to the list again. A later change will
-                // report it.
+                // This change is outdated: the conversation has since been added to the list again.
+                // A later change of the list will report the conversation.
                 Some(_) => {}
             }
         }

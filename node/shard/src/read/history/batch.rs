@@ -159,8 +159,9 @@ pub async fn read_each<R: KeyRead>(
 /// Reads `keys`, which were all in one shard when the caller grouped them. That shard may have been
 /// split since.
 ///
-/// The reads of all local shards run in one task. They use the `has_read_locally` lock to take
-/// turns, and every read but the first yields to other tasks before it starts.
+/// The reads of all local shards run in one task, and must not keep other tasks waiting. So they
+/// take turns by means of the lock `has_read_locally`, and every read but the first yields to other
+/// tasks before it starts.
 async fn read_shard<R: KeyRead>(
     shards: &Shards,
     recency: Recency,
@@ -169,8 +170,9 @@ async fn read_shard<R: KeyRead>(
     has_read_locally: &Mutex<bool>,
 ) -> Result<Vec<R::Value>, Problem> {
     let mut values = Vec::with_capacity(keys.len());
-    // Keys in slots below this one need no further read barrier.
     let since = recency.since();
+    // `recent_below` is the slot up to which read barriers have been done. Keys in lower slots need
+    // no further barrier.
     let mut recent_below = if since.is_some() { 0 } else { chat::SLOTS };
     while let Some(&(slot, _)) = keys.get(values.len()) {
         let rest = &keys[values.len()..];

@@ -29,17 +29,22 @@ use crate::read::conversation_lists::ListPages;
 use crate::read::query::{QueryServer, Recency, Shards};
 use crate::state::ShardReader;
 
-/// With up to this many candidates, each candidate's membership in a group is looked up
-/// individually. With more candidates, the group's members are read instead.
+/// The *candidates* are the users who are being checked for being contacts. With up to this many,
+/// each candidate's membership in a group is looked up individually.
+///
+/// With more candidates, all members of the group are read instead.
 const LOOKUPS_MAX: usize = 8;
 /// Timeout for the read barrier on the shard that has a user's presence setting. If it expires, the
 /// setting is taken from a monotonic read.
 const SETTINGS_TIMEOUT: Duration = Duration::from_millis(800);
-/// A monotonic read may show a member as passive in a shared group although they have just written
-/// there. At most this many such groups are read again, linearizably, before the member is
-/// rejected.
+/// Maximum number of shared groups that are read again, linearizably, before a user is rejected as
+/// a contact.
+///
+/// These are groups in which a monotonic read showed that user as passive. That read may be stale:
+/// the user may just have written in the group.
 const CATCH_UP_GROUPS_MAX: usize = 16;
-/// Groups that are read concurrently while candidates are looked up one by one.
+/// The number of groups that are read concurrently when each candidate's membership is looked up
+/// individually.
 const GROUPS_PER_LOOKUP_ROUND: usize = 256;
 /// Groups whose members are read concurrently.
 const GROUPS_PER_SCAN_ROUND: usize = 16;
@@ -82,8 +87,9 @@ pub async fn is_contact(
         return Ok(true);
     }
     barrier.map_err(|error| problems::from_route(&error))?;
-    // Read the groups in which `other` looked passive again, linearizably. `other` may just have
-    // written in one of them through another node.
+    // `other` may just have stopped being passive, by writing in one of the shared groups through
+    // another node. So read the groups in which `other` looked passive again, this time
+    // linearizably.
     let groups = std::mem::take(&mut search.groups_to_recheck);
     let (found, _) = search.visit_groups(shards, Recency::Linearizable, user, &groups).await;
     match search.failure {
@@ -135,8 +141,8 @@ impl ContactSearch {
         self.is_complete.then_some(&self.candidates)
     }
 
-    /// Reads the conversation list of `user` and about `rows_max` membership rows, and returns the
-    /// contacts that this step found. All reads are monotonic.
+    /// Runs one step of the search, and returns the contacts that it found. A step reads the
+    /// conversation list of `user` and about `rows_max` membership rows. All reads are monotonic.
     ///
     /// # Errors
     /// If the shard of `user` cannot be read. The search must then be discarded.
@@ -258,8 +264,10 @@ impl ContactSearch {
         contacts
     }
 
-    /// Leaves the result for `user` unknown, because their block or their presence setting could
-    /// not be read. They are reported neither as a contact nor as a non-contact.
+    /// Leaves the result for the candidate `user` unknown, because a read failed: of whether they
+    /// have blocked the searching user, or of their presence setting.
+    ///
+    /// They are reported neither as a contact nor as a non-contact.
     fn leave_open(&mut self, user: &UserId, problem: Problem) {
         self.undecided.remove(user);
         self.candidates.remove(user);
@@ -346,7 +354,8 @@ impl KeyRead for ReadSharedMembers {
             members.len()
         };
         members.retain(|(user, _)| self.candidates.contains(user));
-        // The viewer's list may still name a group that they have left.
+        // Check that the viewer is still in the group. The group comes from the viewer's
+        // conversation list, which may still name a group that they have left.
         if !members.is_empty() && !is_contact_group(replica, *group, &self.viewer)? {
             members.clear();
         }

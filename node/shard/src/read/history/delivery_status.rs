@@ -16,8 +16,10 @@ use crate::state::ShardReader;
 pub struct DeliveryStatuses(Option<(ConversationView, ReceiptWatermarks)>);
 
 impl DeliveryStatuses {
-    /// `view` must have been read for the senders of all messages whose status is asked for. With
-    /// `None`, every message counts as undelivered.
+    /// Creates the statuses from a conversation's `view`. With `None`, every message counts as
+    /// undelivered.
+    ///
+    /// The view must include the sender of every message whose status will be asked for.
     pub fn new(view: Option<ConversationView>) -> Self {
         Self(view.map(|view| {
             let watermarks = view.watermarks();

@@ -11,8 +11,8 @@ use store::StoreError;
 use super::MessageRange;
 use crate::state::ShardReader;
 
-/// The sign-in and the messages are timestamped by the leaders of two different shards. Their
-/// clocks are assumed to differ by at most this much (decision 0057).
+/// The assumed maximum difference between two nodes' clocks (decision 0057). It matters because the
+/// sign-in and the messages are timestamped by the leaders of two different shards.
 const CLOCK_SKEW_MAX_MS: u64 = 5_000;
 
 /// What the user's shard has recorded about where a device starts receiving messages in one
@@ -25,14 +25,16 @@ pub struct DeviceStart {
 }
 
 impl DeviceStart {
-    /// Creates the start from `stored`, which is the result of [`Device::start_seq`], and the time
-    /// at which that device signed in.
+    /// Creates a `DeviceStart`. `stored` is the result of [`Device::start_seq`], and `signed_in_at`
+    /// is the time at which the device signed in.
     pub fn new(stored: Seq, signed_in_at: Timestamp) -> Self {
         Self { stored, signed_in_at }
     }
 
-    /// Returns the seq after which the device of `user` starts in conversation `id`, whose last
-    /// message is `last_seq`. It reads rows only if the sign-in could not determine that seq.
+    /// Returns the seq after which the device of `user` starts to receive messages in conversation
+    /// `id`. `last_seq` is the seq of the conversation's last message.
+    ///
+    /// The function reads rows only if the sign-in could not determine the result.
     ///
     /// # Errors
     /// On a storage error.

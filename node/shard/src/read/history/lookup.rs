@@ -17,8 +17,8 @@ use crate::routing::router::RouteError;
 
 /// Every node must reject a session within this time after it has ended.
 const REVOCATION_DELAY_MAX: Duration = Duration::from_secs(5);
-/// A node accepts a session or an API key only if its copy of the relevant state was known to be up
-/// to date at most this long ago.
+/// A node accepts a session or an API key only if its copy of the relevant state is recent enough.
+/// The node must have known that copy to be up to date at most this long ago.
 pub const SESSION_STALENESS_MAX: Duration = Duration::from_secs(4);
 /// How long the node retries while there seems to be no quorum, before it rejects the client.
 ///

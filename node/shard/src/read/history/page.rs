@@ -1,4 +1,5 @@
-//! The queries that read a page of messages or of changes on a replica of the conversation.
+//! The queries that read a page of a conversation's messages, or of its changes (such as edits and
+//! reactions). They run on a replica of the conversation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -111,7 +112,8 @@ impl Query for ReadChanges {
     }
 }
 
-/// The page of a direct conversation that has no message yet. No cursor into it is valid.
+/// Returns the page of a direct conversation that has no message yet. A request for the page after
+/// or around a message fails with `beyond_end`.
 fn empty_page(id: ConversationId, position: &PagePosition) -> Result<HistoryPage, Problem> {
     match position {
         PagePosition::After(None | Some(MessageRef::Seq(Seq(0)))) | PagePosition::Before(_) => {
@@ -279,8 +281,8 @@ impl VisibleHistory {
         let id = MessageId::parse(name).map_err(|error| invalid(format!("{field} {error}")))?;
         let matches =
             replica.dedup_records(self.id, &id).map_err(|error| problems::from_store(&error))?;
-        // The id of an expired message still resolves to its seq. A client that had read up to that
-        // message can therefore continue after it.
+        // Also accept the id of a message that has expired. A client that had read up to that
+        // message can then continue after it.
         let mut candidates = matches.iter().filter(|(_, found)| found.seq() >= self.expired.0);
         match (candidates.next(), candidates.next()) {
             (Some((_, found)), None) => Ok(found.seq()),

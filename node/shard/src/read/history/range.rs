@@ -19,8 +19,9 @@ pub struct MessageRange {
     /// The exclusive upper bound.
     ///
     /// A read on behalf of a user must stop at the message that was the last one when their
-    /// membership was checked. Later messages may have been sent after the user was removed. Also,
-    /// installing a snapshot writes the messages before the other rows.
+    /// membership was checked. There are two reasons. Later messages may have been sent after the
+    /// user was removed. And a snapshot installation writes the messages before the other rows, so
+    /// the messages may be newer than the membership that was checked.
     pub before: Option<Seq>,
     /// The most messages to read.
     pub limit: usize,
@@ -42,11 +43,11 @@ impl MessageRange {
     }
 }
 
-/// Returns the number of the first change that `member` may see. In a group that hides history from
-/// before joining, that is the change that added them.
+/// Returns the number of the first change (such as an edit or a new member) that `member` may see.
 ///
-/// A later change may concern a message from before they joined. The caller must still hide such
-/// changes.
+/// In a group that hides the history from before a member joined, that is the change that added
+/// `member`. A later change may still concern a message from before they joined. The caller must
+/// hide such changes itself.
 pub fn changes_visible_from(kind: &ConversationKind, member: &Member) -> ChangeNumber {
     match kind {
         ConversationKind::Group { history: HistoryVisibility::SinceJoin, .. } => {

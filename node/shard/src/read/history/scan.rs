@@ -15,7 +15,7 @@ use crate::state::ShardReader;
 /// The size limit of a page of messages, changes, matches or conversations, as measured by
 /// [`message_bytes`]. A page has at least one item, however large.
 pub const PAGE_BYTES_MAX: usize = 512 << 10;
-/// The size limit of a scan that returns little, such as a count.
+/// Maximum number of bytes that a scan reads if its result is small, such as a count.
 pub(crate) const SCAN_BYTES_MAX: usize = 4 << 20;
 /// How many rows are read at once. A scan therefore reads at most this many rows beyond its size
 /// limit.
@@ -36,7 +36,7 @@ fn stored_bytes(message: &Message) -> usize {
     message.body.byte_len() + mentions.sum::<usize>()
 }
 
-/// Returns what JSON adds to `text` by escaping (RFC 8259, section 7).
+/// Returns how many bytes JSON escaping adds to `text` (RFC 8259, section 7).
 pub fn escape_bytes(text: &str) -> usize {
     let added = |byte| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
@@ -89,8 +89,11 @@ impl MessageScan {
         Self::read_with(replica, id, range, false, bytes_max, |it, _| stored_bytes(it))
     }
 
-    /// Reads messages of `range` with their patches, until they would take `bytes_max` bytes in a
-    /// response. The caller takes `has_patches` from the conversation's head.
+    /// Reads messages of `range` with their patches (edits, deletions and reactions), until they
+    /// would take `bytes_max` bytes in a response.
+    ///
+    /// `has_patches` says whether the conversation has any patches. The caller takes it from the
+    /// conversation's head.
     pub fn read_page(
         replica: &ShardReader,
         id: ConversationId,

@@ -1,9 +1,9 @@
 //! Counts the messages that one user has sent in a conversation, by reading only that user's rows.
 //!
-//! Send counters ([`SenderState`] rows) are keyed by device, so the user's own shard supplies the
-//! devices to look up: those signed in, those signed out but not yet cleaned up, and
-//! [`DeviceId::backend`]. A new device is not counted until the read of the user's shard sees its
-//! sign-in.
+//! Send counters ([`SenderState`] rows) are keyed by device, so the user's devices must be known.
+//! They come from the user's own shard: the devices that are signed in, those that are signed out
+//! but not yet cleaned up, and [`DeviceId::backend`]. A new device is not counted until the read of
+//! the user's shard sees its sign-in.
 //!
 //! The counts are used for receipts. A channel has no receipts, so its [author
 //! rows](chat::ChannelAuthor) are not read.
@@ -19,8 +19,11 @@ use store::StoreError;
 use super::view_of_loaded;
 use crate::state::ShardReader;
 
-/// Returns the devices of `user` that may have send counters, from the user's shard. Returns `None`
-/// if so many devices have ended that the shard may have forgotten some.
+/// Returns the devices of `user` that may have send counters. `replica` is a replica of the user's
+/// shard.
+///
+/// Returns `None` if so many devices have signed out that the shard may have forgotten some of
+/// them.
 ///
 /// # Errors
 /// On a storage error.

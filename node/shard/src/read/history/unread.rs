@@ -21,16 +21,16 @@ use crate::state::ShardReader;
 /// How many blocks of the unread index one scan reads: enough to cover [`UNREAD_MAX`] consecutive
 /// messages.
 const BLOCKS_PER_SCAN: u64 = UNREAD_MAX / chat::UNREAD_BLOCK_SEQS + 2;
-/// The most scans for one count. Together they cover about 16,000 messages, including the user's
-/// own.
+/// Maximum number of scans for one count of unread messages. Together they cover about 16,000
+/// messages, including the user's own.
 const SCANS_MAX: usize = 16;
-/// The most scans when searching for a mention that needs a notification.
+/// Maximum number of scans when searching for a mention that needs a notification.
 ///
 /// In a channel, that search runs for each member soon after each post. The mention is therefore
 /// recent, and one scan, which covers about 1,000 messages, is enough.
 const MENTION_SCANS_MAX: usize = 1;
-/// The most of the user's own messages that are skipped while searching for a message from someone
-/// else.
+/// Maximum number of the user's own messages that are skipped while searching for a message from
+/// someone else.
 const OWN_MESSAGES_MAX: usize = 1000;
 
 /// A user's unread messages in one conversation.
@@ -38,7 +38,8 @@ const OWN_MESSAGES_MAX: usize = 1000;
 pub struct UnreadMessages {
     /// How many there are.
     pub unread: Unread,
-    /// How many of them mention the user, as far as the [`MentionSearch`] goes. At most [`UNREAD_MAX`].
+    /// How many of the unread messages mention the user, up to [`UNREAD_MAX`]. The
+    /// [`MentionSearch`] determines how far back they are counted.
     pub mentions: u64,
     /// The newest one; 0 if there is none.
     pub newest: Seq,

@@ -132,8 +132,10 @@ impl Query for ReadParticipation {
     }
 }
 
-/// A scan for the messages of one sender. Messages are not indexed by sender, so it reads the
-/// conversation until it has found them all. As a query, it runs one step of the scan.
+/// A scan for the messages of one sender. Messages are not indexed by sender, so the scan reads the
+/// conversation until it has found them all.
+///
+/// The type is also a query. Running the query performs one step of the scan.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct SentMessages {
     id: ConversationId,

@@ -43,7 +43,8 @@ impl QueryServer {
         #[cfg(feature = "testing")]
         {
             rpc::schema::record::<RequestHeader, ResponseHeader>(READ_BARRIER);
-            // Every query also uses these headers, and wraps its output in this `Result`.
+            // Also record the wire format that all queries share: they use the same headers, and
+            // wrap their output in this `Result`.
             rpc::schema::record::<RequestHeader, Result<(), Problem>>("(any query)");
         }
         server.register_encoded(READ_BARRIER, |_, _| Some(async { Some(Bytes::new()) }.boxed()));
@@ -112,8 +113,9 @@ impl QueryServer {
         };
         let answering = answer(body, shard.clone()).ok_or_else(malformed)?;
         let (result, cpu_time) = cost::measure(answering).await;
-        // `stored_index` fails if the replica was released meanwhile. The release may also have
-        // made the query fail, so the query's result cannot be trusted in that case.
+        // Answer `Unavailable` if the replica was split, replaced or moved away during the query.
+        // `stored_index` fails in that case. The query may have failed for the same reason, so its
+        // result cannot be trusted.
         let (Some(result), Ok(index)) = (result, shard.stored_index(shard.group())) else {
             return Ok(rpc::encode(&ResponseHeader::Unavailable));
         };

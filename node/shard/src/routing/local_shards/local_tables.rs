@@ -25,7 +25,8 @@ impl LocalTables {
         Self { tables, slots, released }
     }
 
-    /// Returns `rows` if the shard holds `key`.
+    /// Returns `rows`, which were just read at `key`, if the shard holds `key` and has not been
+    /// released.
     ///
     /// The check runs after the read. A replica is released before its rows are deleted, so if it
     /// is still not released after the read, the read cannot have seen the deletion.

@@ -1,8 +1,9 @@
 //! Sends commands and reads to the leader of one group, on this node or another.
 //!
-//! The client learns who the leader is from this node's replica of the group or, for a shard that
-//! is served elsewhere, from the leader cache. It chooses between the two again for every attempt,
-//! so a command that waits while a replica is added or removed still finds the leader.
+//! The client learns who the leader is from this node's replica of the group. For a shard that is
+//! served only by other nodes, it uses the leader cache instead. It chooses between the replica and
+//! the cache again for every attempt. So a command still finds the leader if this node's replica is
+//! added or removed while the command waits.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -267,13 +268,13 @@ impl GroupClient {
     /// quorum is lost.
     async fn wait_for_leader(&self, hint: Option<NodeId>, deadline: Instant) -> bool {
         if matches!(self.view(), LeaderView::Replica(_)) {
-            // Pause before retrying. If the rejection named a leader (`hint`), that may be newer
-            // than what the local replica knows, so the pause is shorter. Some pause is still
-            // needed: if two nodes each believe the other to be the leader, the retries would
-            // otherwise spin.
+            // If the leader is looked up in the local replica, pause before retrying. If the
+            // rejection named a leader (`hint`), that information may be newer than what the local
+            // replica knows, so the pause is shorter. Some pause is still needed: if two nodes each
+            // believe the other to be the leader, the retries would otherwise spin.
             //
-            // The leader cache needs no pause. It has already forgotten the failed leader, and it
-            // rate limits its own lookups.
+            // With the leader cache, no pause is needed. The cache has already forgotten the failed
+            // leader, and it rate limits its own lookups.
             let delay = if hint.is_some() { NOT_LEADER_DELAY / 4 } else { NOT_LEADER_DELAY };
             tokio::time::sleep(delay).await;
         }

@@ -2,8 +2,9 @@
 //!
 //! The cache keeps a leader and its term until a command sent to that leader fails, or the leader
 //! becomes unreachable. Before the next command is sent, the cache then asks the shard's replicas
-//! who leads. Unlike a command, this lookup has no side effects, so a replica that does not answer
-//! it cannot make the outcome of a command unknown.
+//! who leads. Asking first is safer than trying the command on each replica: if a replica did not
+//! answer a command, the command's outcome would be unknown. A lookup has no side effects, so it
+//! does no harm if a replica does not answer it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,8 +62,8 @@ impl LeaderCache {
         Self(Arc::new(Shared { node, peers, owners, running, entries, learned }))
     }
 
-    /// Returns this node's replica of `group` if it is a better source for the current leader than
-    /// the cache.
+    /// Returns this node's replica of `group` if that replica knows the current leader better than
+    /// the cache does.
     ///
     /// A replica that a shard move is adding or removing may not hear from the leader, so such a
     /// replica is returned only while it is the leader itself.

@@ -7,9 +7,9 @@
 //! Invariant: a command is submitted only when every earlier command for its slot has completed, or
 //! was submitted to the same leader in the same term.
 //!
-//! A new leader gets one command at a time until it has accepted one. Other nodes may learn that it
-//! is the leader before it knows so itself, so it could reject an earlier command and then accept a
-//! later one.
+//! A new leader is sent one command at a time until it has accepted one. The reason is that other
+//! nodes may learn of its election before it does. Until it knows, it rejects commands. So if it
+//! were sent several at once, it could reject an earlier command and then accept a later one.
 //!
 //! A forwarded command names the term that it is meant for, and the receiver rejects it in any
 //! other term. It therefore does not matter how old this node's knowledge of the leader is, or
@@ -139,8 +139,8 @@ impl Drop for OrderTicket {
         if queue.in_flight.remove(&self.number)
             && let Some(leader @ LeaderTerm { group, leader: Some(_), .. }) = queue.leader
         {
-            // The node completed the command without rejecting it, which confirms that it is the
-            // leader.
+            // The node to which the command was sent has completed it without rejecting it. That
+            // confirms that the node is the leader.
             confirmed_leaders.insert(group, leader);
         }
         queue.waiting.remove(&self.number);

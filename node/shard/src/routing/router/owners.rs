@@ -99,16 +99,17 @@ impl SlotOwners {
         sets.is_none_or(|sets| sets.iter().any(|voters| has_quorum(voters, &is_reachable)))
     }
 
-    /// Returns whether the latest cluster config lists `group` without `node` among its serving
-    /// replicas.
+    /// Returns whether the latest cluster config says that only other nodes serve `group`: it lists
+    /// the group, and `node` is not among the group's serving replicas.
     pub(crate) fn is_served_elsewhere(&self, group: GroupId, node: NodeId) -> bool {
         self.0.serving.lock().get(&group).is_some_and(|nodes| !nodes.contains(&node))
     }
 
-    /// Records that `group` has answered a command for `slot` with `Moved`.
+    /// Learns the new owner of `slot` after `group` has answered a command for that slot with
+    /// `Moved`.
     ///
-    /// That answer proves that the group's split is committed. The cluster config shows the split
-    /// as done only later, once the new group is serving.
+    /// That answer proves that the group's split is committed, so the slot belongs to the new
+    /// group. The cluster config shows the split as done only later, once the new group is serving.
     pub(crate) fn learn_moved(&self, group: GroupId, slot: u16) {
         let split = self.0.splits.lock().get(&group).cloned();
         if let Some(split) = split.filter(|split| split.slots.contains(&slot)) {

@@ -1,9 +1,13 @@
-//! The production router. It looks up a slot's owning group and its leader, and submits locally or
-//! forwards.
+//! The router that is used in production.
+//!
+//! For each command, it looks up the group that owns the command's slot, and that group's leader.
+//! It then submits the command on this node, or forwards it to the leader.
 //!
 //! A command that returns `Moved` was not executed, because the shard was split before the command
-//! was applied. It is resubmitted to the new owner within the same deadline. A local read barrier
-//! counts only if the group that confirmed it still owns the slot on this node afterwards.
+//! was applied. The router resubmits it to the new owner within the same deadline.
+//!
+//! A split also affects reads. A read barrier on a local replica is valid only if that replica's
+//! group still owns the slot on this node once the barrier has completed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,8 +63,8 @@ impl RaftRouter {
         Self { node, raft, peers, owners, leaders, remote, wakes: Wakes::new() }
     }
 
-    /// Submits `command` to `group`. Unless `ticket` makes the command wait for earlier ones, it is
-    /// enqueued before this returns.
+    /// Submits `command` to `group`. The command is enqueued before this function returns, unless
+    /// `ticket` makes it wait for earlier commands.
     fn submit_to(
         &self,
         group: GroupId,
@@ -196,9 +200,9 @@ impl RaftRouter {
                 result = self.try_local_barrier(slot, since, deadline) => result,
                 () = self.wait_until_not_local(slot) => Ok(false),
             };
-            // If the replica was moved away meanwhile, later queries will read a replica on another
-            // node. The result of the local barrier, whether success or failure, says nothing about
-            // that one, so try again.
+            // If the shard was moved off this node meanwhile, later queries will read a replica on
+            // another node. The result of the local barrier, whether success or failure, says
+            // nothing about that remote replica, so try again.
             let is_local = !matches!(self.remote.local().holding(slot), Holding::NotLocal);
             if is_local && result? {
                 return Ok(());

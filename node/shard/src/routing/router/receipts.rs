@@ -31,8 +31,8 @@ pub struct Receipt {
     pub conversation: ConversationId,
     /// The confirmation.
     pub command: Command,
-    /// Whether the confirmed message is known to exist. If it is not, the receipt may be refused,
-    /// so it is not merged with others.
+    /// Whether the confirmed message is known to exist. If not, the shard may refuse this receipt,
+    /// so the receipt is not merged with others.
     pub is_known: bool,
 }
 
@@ -52,8 +52,8 @@ struct Waiting {
     proposer: Proposer,
 }
 
-/// The device that submitted a queued receipt: its budget, and one reply channel for each of its
-/// receipts that were merged into the queued one.
+/// The device that is waiting for the result of a queued receipt. Holds the budget that is charged
+/// for the CPU cost, and one reply channel for each receipt that was merged into the queued one.
 struct Proposer {
     budget: Option<Arc<Budget>>,
     replies: Vec<oneshot::Sender<Result<Outcome, RouteError>>>,

@@ -1,10 +1,15 @@
-//! Wakes list entries before the command that changed their conversation is acknowledged
-//! (`docs/design/inbox.md`).
+//! Makes sure that the members' conversation lists show a change before the command that made the
+//! change is acknowledged (`docs/design/inbox.md`).
 //!
-//! The conversation's outbox delivers every wake eventually. That is too late for a client that
-//! sends a message and then expects the receiver's list to show it. So the response to the command
-//! lists the entries to wake, and the proposing node wakes them itself. It waits for at most
-//! [`WAKE_TIMEOUT`], so that a member whose shard is down does not block the conversation.
+//! The list entry of an idle conversation is dormant: it relies on a stored summary of the
+//! conversation. When the conversation changes, a *wake* tells the entry that its summary is out of
+//! date.
+//!
+//! The outbox of the conversation's shard delivers every wake eventually. That is too late for a
+//! client that sends a message and then expects the recipient's list to show it. So the response to
+//! the command lists the entries to wake, and the node that proposed the command wakes them itself.
+//! The node waits for at most [`WAKE_TIMEOUT`], so that a member whose shard is down does not block
+//! the conversation.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -30,7 +35,8 @@ const CONCURRENT_ENTRIES: usize = 256;
 /// effect.
 const REMEMBERED_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
-/// Resolves once a wake's entries are woken, or [`WAKE_TIMEOUT`] after its start.
+/// A wake that is being sent. The future resolves once the list entries are woken, or at the latest
+/// [`WAKE_TIMEOUT`] after the send started.
 type Sending = Shared<BoxFuture<'static, ()>>;
 
 /// The latest wakes that this node has sent. Cheap to clone.

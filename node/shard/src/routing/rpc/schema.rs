@@ -51,7 +51,8 @@ pub struct Schema(BTreeMap<String, Members>);
 pub struct Changes {
     /// New fields with a default, which both builds can decode.
     pub compatible: BTreeSet<String>,
-    /// Changes that one of the two builds cannot decode or answer.
+    /// The changes that break compatibility: either the old or the new build cannot decode a
+    /// message or answer a request of the other build.
     pub incompatible: BTreeSet<String>,
 }
 
@@ -152,7 +153,8 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// Records the changes between two definitions. Returns false unless both exist.
+    /// Compares a definition of the old schema with one of the new schema, and records the changes.
+    /// Returns false if either definition does not exist.
     fn compare_definitions(&mut self, old_heading: &str, heading: &str) -> bool {
         let Some(old) = self.old.0.get(old_heading) else { return false };
         let Some(new) = self.new.0.get(heading) else { return false };

@@ -36,8 +36,11 @@ impl SnapshotInstaller<'_> {
         Ok(self.tables.get(&marker_key(self.group))?.is_some())
     }
 
-    /// Moves the messages of an unfinished initial installation to the staging range. Needed when
-    /// the first log entries arrive during the installation and must be applied to empty slots.
+    /// Turns an unfinished initial installation into a normal one, by moving its messages to the
+    /// staging range.
+    ///
+    /// This is needed when the replica's first log entries arrive during the installation, because
+    /// those entries must be applied to empty slots.
     pub(in crate::state) fn fall_back_to_staging(&self) -> Result<(), FatalError> {
         self.undo_initial(|writer, key, value| {
             writer.put(keys::staging(self.group, &key), value);
@@ -73,8 +76,8 @@ impl SnapshotInstaller<'_> {
         Ok(self.tables.get(&keys::applied(self.group))?.is_some())
     }
 
-    /// Replaces the lost ranges in `staging` with empty ranges. If the replica has no state, does
-    /// the same with the lost ranges in its slots.
+    /// Discards the key ranges within `staging` that were lost to disk damage, so that they read as
+    /// empty. If the replica has no state, also discards the lost ranges in its slots.
     pub(super) fn discard_lost_rows(&self, staging: &KeyRange) -> Result<(), FatalError> {
         let has_lost_staged_rows = discard_lost_rows(self.tables, staging)?;
         if self.has_state()? {

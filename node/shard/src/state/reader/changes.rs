@@ -1,4 +1,6 @@
-//! Reads changes and patches, whose content is spread over several rows (decision 0094).
+//! Reads a conversation's changes (such as edits and reactions) and message patches (the
+//! accumulated changes of one message). The content of each is spread over several rows (decision
+//! 0094).
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

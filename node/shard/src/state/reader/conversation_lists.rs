@@ -46,7 +46,8 @@ impl ShardReader {
         })
     }
 
-    /// Returns the last `limit` keys before `before` of one index of a user's list, newest first.
+    /// Returns a page of one index of a user's conversation list, newest first. The page has up to
+    /// `limit` of the keys that come just before `before`.
     pub fn list_index(
         &self,
         user: &UserId,
@@ -91,8 +92,8 @@ impl ShardReader {
         })
     }
 
-    /// Returns the first `limit` conversations after `after` whose summary shows that `device` has
-    /// not received everything yet.
+    /// Returns the conversations in which `device` has not received everything yet, according to
+    /// the summaries in the user's list. Returns the first `limit` of them after `after`.
     pub fn device_backlog(
         &self,
         user: &UserId,
@@ -107,7 +108,8 @@ impl ShardReader {
         })
     }
 
-    /// Returns the first `limit` conversations that have ever left a user's list.
+    /// Returns the first `limit` conversations that were ever removed from a user's conversation
+    /// list.
     pub(crate) fn former_list_entries(
         &self,
         user: &UserId,
@@ -128,7 +130,8 @@ impl ShardReader {
         self.read_row(&keys::dormant_members(id), row::decode_dormant_members)
     }
 
-    /// Returns the mark of a conversation that version 0.2 counts as active.
+    /// Returns a conversation's activity mark, if it has one. Version 0.2 uses this mark to record
+    /// that the conversation is active.
     pub fn activity(&self, id: ConversationId) -> Result<Option<Activity>, StoreError> {
         self.read_row(&keys::activity(id), row::decode_activity)
     }

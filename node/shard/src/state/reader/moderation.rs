@@ -94,7 +94,8 @@ impl ShardReader {
         Ok(open.unwrap_or_default())
     }
 
-    /// Returns whether `blocker` has blocked `user`, from their direct conversation's shard.
+    /// Returns whether `blocker` has blocked `user`. This is read from the shard that holds the
+    /// direct conversation between the two.
     pub fn has_blocked(&self, blocker: &UserId, user: &UserId) -> Result<bool, StoreError> {
         Ok(self.blocks(ConversationId::direct(blocker, user))?.has_blocked(blocker, user))
     }

@@ -1,8 +1,8 @@
-//! Tests of how much a small command can make a replica read, how much its proposer is charged, and
-//! how much of it is archived.
+//! Tests of what a small command can cost: how much it makes a replica read, how much its proposer
+//! is charged, and how much of it is archived.
 //!
-//! No time passes on a paused clock, so the cost in a response consists only of the price of the
-//! bytes.
+//! The tests run on a paused clock, so applying a command takes no time. The cost in a response is
+//! therefore only the charge for the bytes.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use super::super::metering::NANOSECONDS_PER_BYTE;
 use super::*;
 
 const LARGE: usize = 60_000;
-/// A size in bytes that exceeds a command, its deduplication record and the state of a small group
-/// together.
+/// A size in bytes that is larger than the total size of a command, its deduplication record and
+/// the state of a small group.
 const SMALL: usize = 1_000;
 
 fn in_team(command: chat::Command) -> Command {

@@ -466,7 +466,8 @@ fn channel_of(count: u64) -> (TestShard, Arc<CountingTables>) {
     let tables = Arc::new(CountingTables::default());
     let mut shard = TestShard::open(tables.clone());
     shard.run(&[create_channel(&["bob"]), send_in_team("alice", 1, "m1")]);
-    // Copying bob's row is much faster than adding the others with commands.
+    // Add the other members by copying bob's member row, which is much faster than applying a
+    // command for each.
     let bob = tables.get(&proto::keys::channel_member(team(), &user("bob"))).expect("no error");
     let bob = bob.expect("bob is a member");
     let mut batch = Batch::new();

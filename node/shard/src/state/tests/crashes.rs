@@ -1,5 +1,5 @@
-//! Tests that, whichever unflushed batches a crash loses, the log is replayed from exactly where
-//! the stored rows end.
+//! Tests of recovery from a crash that loses unflushed batches. No matter which batches are lost,
+//! the log must be replayed from exactly where the stored rows end.
 
 use super::*;
 

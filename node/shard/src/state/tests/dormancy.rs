@@ -1,4 +1,5 @@
-//! Tests of which list entries a change wakes, before and after the upgrade from version 0.2.
+//! Tests of which members' conversation list entries are woken (marked as out of date) when a
+//! conversation changes, before and after the upgrade from version 0.2.
 
 use proto::{ActivityStep, keys};
 
@@ -11,7 +12,8 @@ fn apply_at(shard: &mut TestShard, level: u32, command: &Command) -> Bytes {
     responses.expect("storage does not fail").remove(0).remove(0)
 }
 
-/// Like [`apply_at`]. Returns the users whose entries the proposer should wake, and empties the outbox.
+/// Like [`apply_at`], but returns the users whose list entries the proposer should wake. Also
+/// empties the outbox.
 fn woken_by(shard: &mut TestShard, level: u32, command: &Command) -> Vec<String> {
     let response = apply_at(shard, level, command);
     apply_at(shard, level, &Command::OutboxDone(u64::MAX));
@@ -50,7 +52,8 @@ fn shard_with_team(level: u32) -> TestShard {
     shard
 }
 
-/// Like [`shard_with_team`], after version 0.2 has given every member a summary.
+/// Like [`shard_with_team`], but the group is dormant in the way of version 0.2, which gave every
+/// member's list entry a summary of the group.
 fn shard_with_dormant_team_of_0_2() -> TestShard {
     let mut shard = shard_with_team(0);
     let round = shard.next_index();
@@ -74,8 +77,10 @@ fn change_wakes_each_dormant_member_once_even_after_a_restart() {
     assert!(woken_by(&mut shard, 3, &post("third")).is_empty());
 }
 
-/// The proposing node also records the adder in the member's list, but a client that disconnects
-/// can prevent that. So the outbox item must name the adder too.
+/// A new member's conversation list records who added them (the adder).
+///
+/// The proposing node writes that directly, but may not get to it if the client disconnects. So the
+/// outbox item must name the adder too.
 #[test]
 fn outbox_names_who_has_added_a_member_from_level_3_on() {
     for (level, expected) in [(2, None), (3, Some(chat::Adder::new(&user("alice"), false)))] {

@@ -37,8 +37,8 @@ fn edit(text: &str) -> Command {
     change("c1", MessageOp::edit(text.to_owned()))
 }
 
-/// Returns whether the rows contain each of: the text, the edit, the salt, the unsalted hash and
-/// the attachment.
+/// Returns five flags that say what the rows still contain of the message: its text, its edited
+/// text, its salt, its unsalted hash and its attachment.
 fn remnants(shard: &TestShard) -> Vec<bool> {
     let rows = shard.rows();
     let hash = body("314159").digest();

@@ -1,5 +1,7 @@
-//! Tests that a conversation's grant epoch applies from its command on, even before the conversation
-//! exists.
+//! Tests that a conversation's grant epoch takes effect with the command that raises it, even if
+//! the conversation does not exist yet.
+//!
+//! A conversation refuses a message that relies on an asset grant from an older epoch.
 
 use chat::Refusal;
 

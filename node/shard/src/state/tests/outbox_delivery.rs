@@ -240,8 +240,9 @@ async fn reelected_leader_restarts_from_oldest_unacknowledged_item() {
 #[tokio::test]
 async fn addition_and_its_removal_are_never_in_flight_together() {
     let route = Arc::new(ScriptedRoute::default());
-    // Make the addition fail. If the removal were in flight at the same time, it would be submitted
-    // before the addition's retry, and the test would see that.
+    // Make the item that adds the list entry fail. If the item that removes it were in flight at
+    // the same time, the removal would be submitted before the addition's retry, and the test would
+    // see the wrong order.
     route.script.lock().extend([Err(RouteError::Unknown), Err(RouteError::Unknown)]);
     let mut shard = shard_with_route(&route);
     shard.run(&[

@@ -220,8 +220,9 @@ impl ReferenceModel {
                 let key = (id, change.device, change.change_id.clone());
                 prefetched.prior_change = self.change_dedup.get(&key).copied();
                 let patch = self.patches.get(&(id, change.seq)).cloned().unwrap_or_default();
-                // If the text of an earlier reaction is no longer stored, it cannot be compared, so
-                // that reaction matches any other reaction to the same message.
+                // The text of an earlier reaction may no longer be stored, and then cannot be
+                // compared. In that case, the earlier reaction matches any other reaction to the
+                // same message.
                 if let Some(prior) = &mut prefetched.prior_change
                     && matches!(change.op, MessageOp::React(_))
                     && self.reactions.get(&(id, prior.number)) == Some(&change.seq)

@@ -359,8 +359,9 @@ fn concurrent_readers_see_consistent_conversations() {
     }
 }
 
-/// If a reaction became visible before its text, a client would mistake it for the removal of a
-/// reaction, and would never read that change again.
+/// A reaction's change row must not become visible before the reaction's text. A client would
+/// mistake a reaction without text for the removal of a reaction, and would never read that change
+/// again.
 #[test]
 fn reaction_is_not_visible_before_its_text_during_installation() {
     let id = direct("alice", "bob");
@@ -384,8 +385,10 @@ fn reaction_is_not_visible_before_its_text_during_installation() {
     assert_eq!(behind.rows(), ahead.rows());
 }
 
-/// Messages are installed before the other rows. Until those follow, a removed member still appears
-/// to be a member. They must nevertheless not see the messages sent after their removal.
+/// A snapshot's messages are installed before its other rows.
+///
+/// Until the other rows are installed, a removed member still appears to be a member. That member
+/// must nevertheless not see the messages sent after their removal.
 #[test]
 fn removed_member_sees_no_later_messages_during_installation() {
     install_removal_of_bob(create_group("team", "alice", &["bob"]));

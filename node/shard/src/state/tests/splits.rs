@@ -76,8 +76,8 @@ fn collect_rows(mut rows: Box<dyn RowReader>) -> Vec<Row> {
     all
 }
 
-/// Returns the peer whose conversation with alice moves to the new group, the peer whose
-/// conversation stays, and the slots to split off.
+/// Returns two of alice's peers and the slots to split off. Her conversation with the first peer
+/// moves to the new group, and her conversation with the second peer stays.
 fn split_fixture() -> (&'static str, &'static str, Range<u16>) {
     let one = direct("alice", "bob");
     let other = direct("alice", "carol");
@@ -153,8 +153,8 @@ fn outbox_items_follow_their_slots_in_order() {
     let mut replica = SplitReplica::new();
     let (moved_peer, remaining_peer, slots) = split_fixture();
     replica.apply_to_old(&[send_direct("alice", moved_peer, 1, "m1", None)]);
-    // The outbox now gets items from the entry of the split too, in addition to those from the
-    // earlier entry.
+    // Put a send in the same log entry as the split. The outbox then has items from that entry as
+    // well as from the earlier one.
     replica.apply_to_old(&[send_direct("alice", remaining_peer, 1, "m1", None), split(&slots)]);
     let queued = |group: GroupId| -> Vec<(u64, chat::OutboxOp)> {
         let range = keys::outbox_range(group);
@@ -386,7 +386,7 @@ fn interrupted_installation_recovers_with_the_snapshots_slots() {
         .old
         .stage(collect_rows(ahead.old.view().expect("readable")))
         .expect("the rows belong to the shard");
-    // Write only the marker, which is the first step of a commit.
+    // Simulate the first step of committing the snapshot: write only the installation marker.
     let row = ahead.tables.get(&keys::applied(GROUP)).expect("no error").expect("present");
     let mut batch = store::tables::Batch::new();
     batch.put(keys::installing(GROUP), row);

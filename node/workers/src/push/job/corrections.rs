@@ -20,10 +20,11 @@ use crate::push::pending::{CheckNotification, Recipient};
 use crate::push::schedule::NextRun;
 use crate::push::sender::PushResult;
 
-/// How often a user is checked if they cannot be watched because the watch table is full.
+/// How often a user is checked when the watch table has no space for them. That table is what
+/// normally detects that a shown notification has become out of date.
 const UNWATCHED_RECHECK_DELAY: Duration = Duration::from_secs(900);
-/// The notification number that represents the corrections in a `RetryState`. Real notifications
-/// are numbered from 1.
+/// A `RetryState` names the notification that is being retried by its number. Corrections have no
+/// number, so they use this one. Real notifications are numbered from 1.
 const RETRY_NUMBER: u64 = 0;
 
 /// Corrects the phones of one user.
@@ -53,8 +54,8 @@ impl Corrector<'_> {
             metrics::counter!("synod_work_queue_overflows_total", "worker" => "push").increment(1);
             next.extend(self.job.run_after(UNWATCHED_RECHECK_DELAY, false));
         }
-        // Skip the registrations with outstanding notifications. They have a job scheduled, and a
-        // correction must not overtake those notifications.
+        // Skip the registrations that have outstanding notifications, because a correction must not
+        // overtake those notifications. Such a registration already has a later job scheduled.
         showing.retain(|(_, push)| push.outstanding() == 0);
         join_all(showing.into_iter().map(|(id, push)| self.correct(*id, push))).await
     }
@@ -108,8 +109,9 @@ impl Corrector<'_> {
         let Ok(current) = current else { return (Vec::new(), false) };
         let mut is_complete = current.iter().all(Option::is_some);
         let mut corrections = Vec::new();
-        // Confirm each difference with a linearizable read. This node's replica may be behind the
-        // one that was read when the alert was sent, possibly by an earlier leader.
+        // Before correcting an alert, confirm with a linearizable read that it is really out of
+        // date. The first read may have used a replica that is behind the one from which the alert
+        // was made, possibly by an earlier leader.
         let recency = Recency::Linearizable.pinned();
         for (shown, current) in display.alerts.iter().zip(current) {
             if current.is_none_or(|current| current == Some(*shown)) {
@@ -136,8 +138,8 @@ impl Corrector<'_> {
             // `push_content` was turned off, so nothing would update the badge again. Clear it.
             (display.badge > 0).then_some(0)
         } else if let Ok(total) = unread_total(shards, &self.job.user, Recency::Monotonic).await {
-            // If the count is incomplete, send it only along with another correction, not in a push
-            // of its own.
+            // The unread total is incomplete if some counts were capped. In that case, send the
+            // badge only along with another correction, not in a push of its own.
             (total.capped == 0 || !corrections.is_empty()).then_some(total.messages)
         } else {
             is_complete = false;

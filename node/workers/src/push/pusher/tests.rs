@@ -104,8 +104,8 @@ fn add_users(fake: &FakeCluster, count: usize) -> Vec<String> {
     names
 }
 
-/// Runs `new_pusher` until a request goes to a URL that ends in `suffix`; returns the virtual time
-/// taken.
+/// Runs `pusher` until a request goes to a URL that ends in `suffix`, and returns the virtual time
+/// that this took.
 async fn time_until_push(pusher: Pusher, servers: &FakeServers, suffix: &str) -> Duration {
     let stop = CancellationToken::new();
     let start = Instant::now();
@@ -145,7 +145,8 @@ async fn suspended_user_is_notified_only_after_the_suspension() {
 #[tokio::test(start_paused = true)]
 async fn scan_does_not_restart_the_grace_period() {
     let grace = PushConfig::default().grace_period();
-    // Without a hint, as after a leader change, the scan alone must find the message.
+    // Run with and without a hint. Without one, as after a leader change, the scan alone must find
+    // the message.
     for (users, hinted) in [1, 10].into_iter().flat_map(|users| [(users, true), (users, false)]) {
         let (fake, state) = fake_delivery_node();
         let servers = Arc::new(FakeServers::default());

@@ -61,7 +61,8 @@ fn expired_seq(fake: &FakeCluster, id: ConversationId) -> u64 {
     fake.head(id).expect("memory").expect("the conversation exists").expired.0
 }
 
-/// Creates `count` direct conversations, each with one message that expires after a minute.
+/// Creates `count` direct conversations with two messages each. The first message is kept, and the
+/// second expires after a minute.
 fn add_conversations(fake: &FakeCluster, count: u64) -> Vec<ConversationId> {
     let add = |number| {
         let sender = fake.create_user(&format!("u{number}"), 10 + number);

@@ -1,9 +1,11 @@
-//! Finds the shape of a type by running its `Deserialize` on a deserializer that records what it is
-//! asked for, and answers with sample values.
+//! Finds the shape of a type on the wire.
 //!
-//! One run sees only one variant of each enum, so every other variant gets a run of its own. Each
-//! field of a struct also gets a run, in which it is omitted: if the type still deserializes, the
-//! field has a default.
+//! The tracer runs the type's `Deserialize` implementation on a special deserializer, which records
+//! what the implementation asks for and answers with sample values.
+//!
+//! One run sees only one variant of each enum, so each remaining variant needs a run of its own.
+//! There is also one run for each field of a struct, in which that field is omitted. If the type
+//! still deserializes, the field has a default.
 
 use std::any::type_name;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,10 +28,11 @@ type Names = &'static [&'static str];
 /// The choices that the tracer makes during one run of `Deserialize`.
 #[derive(Clone, Default)]
 struct Run {
-    /// The variant to take, by the enum's heading. For an enum that is not listed, the run takes
-    /// the first variant.
+    /// The variant that this run takes for each enum, keyed by the enum's heading in the schema
+    /// (`enum NAME`). For an enum that is not listed, the run takes the first variant.
     variants: BTreeMap<String, &'static str>,
-    /// The heading of a struct, and the field to leave out of it.
+    /// The field that this run leaves out: the struct's heading in the schema (`struct NAME`), and
+    /// the field's name.
     omitted: Option<(String, &'static str)>,
 }
 
@@ -38,8 +41,8 @@ pub(super) struct Tracer {
     schema: Schema,
     run: Run,
     queued: VecDeque<Run>,
-    /// A stack of the shapes of values that have been traced completely, while the container that
-    /// holds them is still being traced.
+    /// A stack of the shapes of finished values. A shape stays here until the container that holds
+    /// its value has been traced too.
     shapes: Vec<String>,
     /// The headings of the structs and enums around the current value.
     path: Vec<String>,

@@ -48,7 +48,8 @@ fn apply(fake: &FakeCluster, id: ConversationId, command: &Command) {
     assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
 }
 
-/// Returns `count` names in ascending order, which is the order of a walk.
+/// Returns `count` member names in ascending order. The pusher walks over a channel's members in
+/// that order.
 fn member_names(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("ben{number:03}")).collect()
 }

@@ -51,7 +51,8 @@ impl RouterBackend for TwoShards {
     }
 }
 
-/// A running pusher that holds Ben's shard, but not that of his conversation with Anna.
+/// A running pusher on a node that holds Ben's shard, but not the shard of his conversation with
+/// Anna.
 struct TestNode {
     fake: Arc<FakeCluster>,
     servers: Arc<FakeServers>,
