@@ -34,7 +34,7 @@ pub(crate) struct OperationsArgs {
     #[command(flatten)]
     pub(crate) admin: AdminArgs,
     /// Query this operations port (a node's plain HTTP port for metrics and health checks) instead
-    /// of the cluster API; only backup commands need a token there. May be repeated
+    /// of the cluster API. On that port, only backup commands need a token. May be repeated
     #[arg(long = "operations", value_name = "HOST:PORT", help_heading = CONNECTION_HEADING)]
     pub(crate) operations: Vec<Address>,
 }

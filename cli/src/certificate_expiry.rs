@@ -15,8 +15,9 @@ const NOTICE_MS: u64 = 30 * DAY_MS;
 const IMMINENT_MS: u64 = 14 * DAY_MS;
 /// Warnings are given only in the last sixth of a certificate's lifetime.
 ///
-/// Tools, and the nodes themselves, renew a certificate when a third of its lifetime remains. A
-/// certificate that is valid for only a week is therefore not a problem on its first day.
+/// Without this limit, a certificate that is valid for only a week would cause a warning on its
+/// first day. Tools, and the nodes themselves, renew a certificate when a third of its lifetime
+/// remains, so a timely renewal comes before any warning.
 const LIFETIME_DIVISOR: u64 = 6;
 
 /// How near a certificate is to its expiry, from best to worst.
@@ -31,7 +32,7 @@ pub(crate) enum Urgency {
     Expired,
 }
 
-/// A certificate as it appears at the time `now_ms`, in Unix milliseconds.
+/// A certificate, and the time `now_ms` (in Unix milliseconds) at which its expiry is checked.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ExpiryCheck {
     pub(crate) certificate: CertificateExpiry,
@@ -87,9 +88,9 @@ impl ExpiryCheck {
             format!("replace {file}; a node loads it within an hour, or when it starts")
         };
         match (self.certificate.kind, self.certificate.managed) {
-            // Rotating the CA locks out clients that still pin only the CA before the current one.
-            // Clients must therefore get the current CA before the rotation, and the new one after
-            // it.
+            // Rotating the CA locks out any client that pins only the previous CA and has not
+            // received the current one. Clients must therefore get the current CA before the
+            // rotation, and the new one after it.
             (CertificateKind::Ca, true) => {
                 "run `synod cert rotate-ca`; give clients the output of `synod cert ca` both before \
                  and after"

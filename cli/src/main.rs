@@ -7,8 +7,8 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A thread that already owns more than this many pages of one size class does not reclaim pages
-/// from mimalloc's shared pool.
+/// Limits how many pages a thread takes over from mimalloc's shared pool. A thread that already
+/// owns more than this many pages of one size class does not reclaim any more.
 ///
 /// By default there is no limit, so a thread that scans the tables ends up owning most of the block
 /// cache's pages. When other threads evict blocks from those pages, they cannot reuse the freed

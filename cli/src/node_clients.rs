@@ -49,10 +49,10 @@ impl NodeClients {
         synod_client::Config::new(Vec::new(), ca_pem.clone()).tls()?;
         let known = target.nodes.into_iter().collect();
         let clients = BTreeMap::new();
-        // If all nodes have changed address, an operator can pass one `--addr` together with the
-        // outdated `--ctx`, and the context is then updated with the new addresses. Do this only if
-        // the context's own token is used. By accepting that token, the nodes prove that they
-        // belong to the context's cluster.
+        // Choose the context that will be updated with the nodes' current addresses. If all nodes
+        // have changed address, an operator can pass one `--addr` together with the outdated
+        // `--ctx` to update that context. Allow this only if the context's own token is used. By
+        // accepting that token, the nodes prove that they belong to the context's cluster.
         let uses_context_token = admin.token_file.is_none();
         let context = context.or_else(|| admin.cluster.ctx.clone().filter(|_| uses_context_token));
         Ok(NodeClients { ca_pem, token, known, clients, context })
@@ -257,8 +257,10 @@ pub(crate) fn missing_nodes<'a>(
     others.map(|other| (other.id, other.client.as_str())).collect()
 }
 
-/// Returns the new address list for a context that lists `known`. Addresses that responded are
-/// added. Those that did not are removed, but only if every cluster member responded.
+/// Returns the new address list for a saved context whose current list is `known`.
+///
+/// Addresses that responded are added. Those that did not respond are removed, but only if every
+/// cluster member responded.
 pub(crate) fn updated_addresses<'a>(
     known: &[Address],
     replies: impl Iterator<Item = &'a StatusReply> + Clone,
@@ -308,7 +310,8 @@ mod tests {
         text.parse().expect("an address")
     }
 
-    /// Builds the reply of node `id` at `at`, which reports these cluster members.
+    /// Builds the reply of node `id` from the address `at`. In the reply, the node lists the
+    /// members in `cluster`.
     fn ok_reply(at: &str, id: u64, cluster: &[(u64, &str)]) -> StatusWithMetrics {
         let peer = |(id, client): &(u64, &str)| {
             let client = (*client).to_owned();

@@ -1,5 +1,5 @@
-//! Tests, with the default settings, that claims and join tokens can be listed and revoked, and
-//! that they are revoked when the operator who created them is removed.
+//! Tests that operator claims and join tokens can be listed and revoked, and that they are revoked
+//! when the operator who created them is removed. The tests use the default settings.
 
 use serde_json::{Value, json};
 

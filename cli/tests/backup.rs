@@ -128,7 +128,7 @@ fn backup_of_three_nodes_is_verified_and_restored_to_one() {
     let early = ["--cluster", "again", "--to", "2020-01-01T00:00:00Z"];
     let none = home.run(&[&restore[..], &[&file], &early].concat());
     assert_eq!(none.status.code(), Some(3), "{}", stderr(&none));
-    // The data directory exists and belongs to a user other than root.
+    // Restore into a data directory that already exists and belongs to a user other than root.
     std::fs::create_dir(&node.data).expect("writable");
     synod::chown_unprivileged(&node.data);
     let restored = [&restore[..], &[&file, "--cluster", "again", "--json"]].concat();

@@ -32,7 +32,8 @@ fn three_nodes_form_a_cluster_with_the_commands_that_init_prints() {
     eventually("the cluster is healthy", || {
         home.run(&["health", "--ctx", "synod"]).status.success()
     });
-    // One node's operations port is also enough, which container health checks rely on.
+    // One node's operations port is also enough to check the cluster's health. Container health
+    // checks rely on this.
     for test_node in &cluster.nodes {
         let port = test_node.operations.to_string();
         let health = ["health", "--operations", &port];
@@ -249,13 +250,15 @@ fn settings_changes_are_atomic() {
 fn only_a_member_nodes_key_can_invite_an_operator_locally() {
     let home = TestHome::new();
     let mut node = TestNode::prepare(&home, 1);
-    // The output of `init` is lost, so there is no operator who could invite another.
+    // Discard the output of `init`, including the secret for the first operator. There is then no
+    // operator who could invite another.
     assert!(home.run(&["init", "--config", node.config_path()]).status.success());
     node.start(&home, None);
     node.wait_until_serving();
     let invite = |file: &str| home.run(&["operator", "invite", "--config", file, "--json"]);
 
-    // Another user of the machine has the key of a different node.
+    // Simulate another user of the machine, who has the key of a different node and points that
+    // node's configuration at this node's operations port.
     let thief = TestNode::prepare(&home, 2);
     let text = std::fs::read_to_string(thief.config_path()).expect("the configuration file exists");
     let text = text.replace(&thief.operations.to_string(), &node.operations.to_string());

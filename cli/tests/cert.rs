@@ -102,8 +102,8 @@ fn ca_rotation_is_refused_until_all_nodes_are_up() {
     let refused_dry_run = home.run(&["cert", "rotate-ca", "--dry-run", "--ctx", "synod"]);
     assert_eq!(refused_dry_run.status.code(), Some(5), "{}", stdout(&refused_dry_run));
     cluster.restart(3);
-    // The command may go to any node, and the nodes do not all notice at the same moment that node
-    // 3 is back.
+    // Wait until every node has noticed that node 3 is back. They do not all notice at the same
+    // moment, and the next command may go to any of them.
     for node in 1..=3 {
         eventually("every node reaches all others", || {
             let listed = cluster.get_from(node, &["certificates"]);

@@ -373,7 +373,8 @@ async fn send_handshake(from: &Client, epoch: u64, handshake: Handshake) -> Resu
     from.send_message(OutgoingMessage::new(Recipient::User(user("alice")), body)).await.map(drop)
 }
 
-/// Bob joins a `since_join` group and probes its history through search and history cursors.
+/// Adds Bob to a group whose members see only the messages sent since they joined (`since_join`).
+/// Bob then tries to learn about the earlier messages from the cursors of search and history pages.
 async fn probe_cursors(alice: &Client, bob: &Client) {
     let group = GroupId::parse("vault").expect("valid");
     alice.create_group(Some(&group), "Vault", &[], false).await.expect("created");
@@ -532,7 +533,8 @@ fn interactive_chat_shows_send_status_and_restores_the_terminal() {
     let typeahead = format!("/encrypt\r{}", "secret\r".repeat(200));
     keys.write_all(typeahead.as_bytes()).expect("the write succeeds");
     eventually("the failure is shown", || shows("no other member has a device"));
-    // Invalid UTF-8, a character split across writes, Backspace, Up (unbound), Home and a paste.
+    // Type invalid UTF-8, a character that is split across two writes, Backspace, Up (which has no
+    // binding) and Home, and then paste some text.
     for bytes in [&b"\xffes\xe2"[..], b"\x82\xac\x7f\x1b[A\x1bOH", b"\x1b[200~y\x03\x1b[201~\r"] {
         keys.write_all(bytes).expect("the write succeeds");
     }

@@ -111,8 +111,8 @@ fn context_is_implicit_when_unambiguous() {
         let text = format!("nodes = [\"127.0.0.1:9\"]\nca = \"{}\"\n", ca.display());
         std::fs::write(dir.join(format!("{name}.toml")), text).expect("written");
     };
-    // No user is signed in, so the missing session file in the error shows which context was
-    // selected.
+    // No user is signed in, so the command fails with an error that names the missing session file.
+    // That file name shows which context was selected.
     let send_with = |env_context: &str, extra_args: &[&str]| {
         let mut command = home.command(&[&["send", "bob", "hello"][..], extra_args].concat());
         let output = command.env("SYNOD_CTX", env_context).output().expect("the binary runs");

@@ -74,8 +74,8 @@ fn damaged_last_batch_makes_a_node_wait_for_voters_or_an_operator() {
     eventually("the wait ends by itself", is_verified);
     assert_history(&runtime, &sent, &all, &ca);
 
-    // Damage node 2's last batch again, but this time node 3 keeps running. Node 3 knows that node
-    // 2 once had the batch that is now truncated, and must still let node 2 rejoin.
+    // Damage node 2's last batch again, but this time keep node 3 running. Node 2 truncates the
+    // damaged batch, and node 3 remembers that node 2 had it. Node 3 must still let node 2 rejoin.
     cluster.kill(1);
     std::thread::sleep(std::time::Duration::from_secs(2));
     cluster.kill(2);

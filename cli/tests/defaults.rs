@@ -1,7 +1,8 @@
-//! Tests, with the default settings, the features whose settings the other test harnesses override.
+//! Tests some features with their default settings, because the other test harnesses override those
+//! settings.
 //!
-//! It uses three real nodes, formed into a cluster as the README describes. `docs/testing.md` lists
-//! the overrides.
+//! The test uses three real nodes, formed into a cluster as the README describes. `docs/testing.md`
+//! lists the overrides.
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
@@ -116,7 +117,8 @@ fn the_daily_timers_fire_on_the_shipped_defaults() {
     // Advances the clock in many small steps until `condition` holds. One large jump would not be
     // enough, because periodic tasks sleep between their steps.
     let advance_until = |description: &str, condition: &mut dyn FnMut() -> bool| {
-        // A sweep has hundreds of steps, and each needs real time for the node to wake up.
+        // Allow three times the usual timeout. A background sweep has hundreds of steps, and the
+        // node needs real time to wake up for each.
         let deadline = Instant::now() + TEST_TIMEOUT * 3;
         while !condition() {
             assert!(Instant::now() < deadline, "never: {description}\n{}", cluster.nodes[0].log());
@@ -133,8 +135,9 @@ fn the_daily_timers_fire_on_the_shipped_defaults() {
     advance(DAY_SECONDS).expect("writable");
     advance_until_logged(BACKUP_MADE, 2);
     advance_until_logged("compaction removed deleted messages", 1);
-    // Because the clock advances so fast, the deletion can time out during its fsync and then
-    // commit without being logged. So poll the file instead of waiting for a log line.
+    // Poll the file instead of waiting for a log line about its deletion. Because the clock
+    // advances so fast, the deletion can time out during its fsync. It then still commits, but the
+    // node writes no log line.
     let mut ben = sign_in();
     advance_until("the file that was never sent is deleted", &mut || {
         let (status, _) = block_on(ben.call(&download, json!(null)));

@@ -163,7 +163,7 @@ fn data_directory_is_exclusive_and_keeps_devices_across_runs() {
     }
 }
 
-/// Asserts that the directory and the ports of a running demo are refused to other processes.
+/// Asserts that another process cannot use the directory or the ports of a running demo.
 fn assert_exclusive(home: &TestHome, dir: &str, ports: &str) {
     let file = format!("{dir}/node-1/node.toml");
     let second = home.run(&["start", "--config", &file]);

@@ -196,7 +196,8 @@ fn operator_sees_every_node_without_reachable_operations_ports() {
     let mut cluster = TestCluster::bootstrap(&home, prepare(1), 1);
     let join = cluster.join_token.clone();
     cluster.join(prepare(2), &join);
-    // The context was created when there was one node, so it lists only that one.
+    // The context was created when the cluster had only node 1, so it does not list node 2. `top`
+    // must still report both nodes.
     let clients = [0, 1].map(|prepare: usize| json!(cluster.nodes[prepare].client.to_string()));
     let top_args = ["top", "--once", "--interval", "200ms"];
     let field_per_node = |top: &Value, field: &str| {
@@ -244,7 +245,8 @@ fn nodes_are_queried_by_host_name_and_saved_in_the_context() {
             |name: &String| nodes.iter().any(|node| node["client"] == *name && node["up"] == true);
         nodes.len() == 2 && names.iter().all(serves)
     });
-    // The context was created with node 1's IP address, before node 2 joined.
+    // The context was created with node 1's IP address, before node 2 joined. It must still work
+    // once node 1 is down.
     cluster.kill(1);
     let nodes = ["node", "ls", "--ctx", "synod"];
     eventually("node 2 responds instead", || home.run(&nodes).status.success());
@@ -431,7 +433,8 @@ fn inspect_is_read_only_and_refuses_a_running_node() {
     let groups = report["journal"]["groups"].as_array().expect("groups");
     assert!(groups.len() > 1 && groups.iter().all(|group| group["last"].is_u64()), "{report}");
     let rows = &report["tables"]["rows"];
-    // Recently applied entries may be only in the log, because the tables are flushed later.
+    // Check only for a minimum of rows. The tables are flushed later than the log, so recently
+    // applied entries may not be in them yet.
     assert!(rows["cluster_config"] == 1 && rows["applied"].as_u64() >= Some(1), "{report}");
     assert!(rows["unknown"].is_null(), "{report}");
     let table = stdout(&home.run(&["inspect", node]));

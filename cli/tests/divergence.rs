@@ -1,6 +1,7 @@
-//! Tests replica divergence after one node silently loses a row. Without a majority to decide which
-//! replica is right, the cluster reports the nodes, the shard and the slot. Once a majority agrees,
-//! the node is repaired.
+//! Tests replica divergence after one node silently loses a row.
+//!
+//! While there is no majority to decide which replica is right, the cluster reports the nodes, the
+//! shard and the slot that differ. Once a majority agrees, the node that lost the row is repaired.
 
 #![allow(clippy::disallowed_methods, reason = "it watches and alters real processes in real time")]
 
@@ -18,8 +19,8 @@ use serde_json::Value;
 use store::tables::{Batch, KeyRange, Tables};
 use synod_client::Config;
 
-/// The pause after triggering a comparison. A comparison takes about three seconds and the leader
-/// may change, so the test triggers it repeatedly.
+/// How long the test pauses after it triggers a comparison of the replicas. A comparison takes
+/// about three seconds and the leader may change, so the test triggers it repeatedly.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
 
 fn open_tables(path: &Path) -> std::sync::Arc<dyn Tables> {

@@ -18,7 +18,8 @@ use crate::node_clients::{TestCluster, TestNode};
 use crate::ports::free;
 use crate::synod::{TestHome, eventually};
 
-/// Together, these messages are several times larger than everything else in the tables.
+/// How many large messages the test sends. Together, they are several times larger than everything
+/// else in the tables.
 const LARGE_MESSAGES: usize = 64;
 const LARGE_BYTES: usize = 30_000;
 

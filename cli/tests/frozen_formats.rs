@@ -60,8 +60,8 @@ const UNARCHIVED_ROWS: [&str; 8] = [
 #[derive(Serialize, Deserialize)]
 struct Expected {
     api_key: String,
-    /// A point in time that can be restored from the backups and the log archive only by replaying
-    /// every command.
+    /// A point in time to restore. It is chosen so that the restore from the backups and the log
+    /// archive has to replay every command.
     replay_to: String,
     reads: Vec<Read>,
 }
@@ -271,7 +271,8 @@ fn backups_of_every_release_are_restored() {
     released_archives().iter().for_each(|it| assert_backups_are_restored(it));
 }
 
-/// A new kind of row must be added to `write`, so that the next release's archive has it.
+/// If this test fails for a new kind of row, make the `write` module create such a row, so that the
+/// next release's archive has it.
 #[test]
 fn archive_of_this_build_has_every_kind_of_row() {
     let site = write::write_site();

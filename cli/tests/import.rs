@@ -27,8 +27,9 @@ fn ndjson(lines: &[Value]) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn import_survives_the_death_of_a_node_and_stores_nothing_twice() {
-    // Enough messages for three requests. When the import is resumed, one request is already
-    // stored, one is partly stored, and one is not stored at all.
+    // Enough messages for three requests. When the import is resumed, the lines of the first
+    // request are already stored, those of the second are partly stored, and those of the third are
+    // not stored at all.
     const MESSAGES: u64 = 2500;
     let home = TestHome::new();
     let (mut cluster, [api, ..]) = start_default_cluster::<3>(&home);

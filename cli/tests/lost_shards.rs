@@ -1,7 +1,8 @@
 //! Tests the permanent loss of three of six nodes, with the default settings.
 //!
-//! `synod shard repair` restarts their shards in the running cluster, and the lost nodes must not
-//! be able to start a second history if they return.
+//! `synod shard repair` restarts the shards of the lost nodes in the running cluster. If the lost
+//! nodes return, they must not be able to start a second history from their old copies of those
+//! shards.
 
 use api_types::cluster::ShardInfo;
 use harness::Polling;
@@ -38,8 +39,8 @@ async fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
     // Run `health`, which also adds every node's address to the context. So far the context lists
     // only node 1, which may be one of the nodes that the test loses.
     eventually("the cluster is healthy", || cluster.try_run(&["health"]).is_some());
-    // Choose the lost nodes so that they include the node that does not vote in group 0. That group
-    // then keeps its quorum.
+    // Choose the nodes to lose: the three voters of one shard. One of them must be the node that
+    // does not vote in the metadata group (group 0), so that this group keeps its quorum.
     let meta: Vec<u64> =
         serde_json::from_value(cluster.shards()[0]["voters"].clone()).expect("ids");
     let gone = shards.iter().find(|it| it.voters.iter().any(|node| !meta.contains(node)));

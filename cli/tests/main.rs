@@ -1,7 +1,8 @@
-//! Black-box tests of the `synod` binary, which `cargo test-processes` runs. All files in this
-//! directory but `smoke.rs` are modules of one test program, so that it is linked once and the tests
-//! wait concurrently. Each test has its own home directory, ports and processes. `cargo xtask verify`
-//! detects a file that is not included here.
+//! Black-box tests of the `synod` binary, which `cargo test-processes` runs.
+//!
+//! All files in this directory except `smoke.rs` are modules of one test program. The program is
+//! thus linked only once, and one test can run while others wait. Each test has its own home
+//! directory, ports and processes. `cargo xtask verify` detects a file that is not included here.
 
 #![allow(clippy::too_many_lines, reason = "a test may be one long scenario")]
 

@@ -140,8 +140,8 @@ fn drain_transfer_and_pause_control_leaders_and_moves() {
     for output in [stdout(&blocked), stderr(&blocked)] {
         assert!(output.contains("moves are paused: synod rebalance pause --off"), "{output}");
     }
-    // Applying the moves by hand takes all of node 3's votes away, but must not remove the node,
-    // because it may hold the only copy of some files.
+    // Apply the moves by hand until node 3 is no longer a voter of any group. This must not remove
+    // the node from the cluster, because it may hold the only copy of some files.
     let empty = Value::Array(vec![]);
     eventually("node 3's votes have moved", || {
         let is_idle = cluster.get(&["plan"])["moving"] == empty;
@@ -156,6 +156,6 @@ fn drain_transfer_and_pause_control_leaders_and_moves() {
     let removed = run(&["node", "decommission", "3", "--wait", "2m"]);
     assert!(removed.status.success(), "{}", stderr(&removed));
     assert!(list_nodes(&cluster).iter().all(|node| node["node"] != 3));
-    // The command is idempotent, so an interrupted operator can repeat it.
+    // The command is idempotent, so an operator can repeat it if it was interrupted.
     assert_eq!(cluster.run_ok(&["node", "decommission", "3", "--wait"])["state"], "removed");
 }

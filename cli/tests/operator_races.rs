@@ -20,7 +20,8 @@ use crate::synod::{TestHome, eventually, stderr, stdout};
 
 /// The first byte of a TLS record that belongs to a handshake.
 const TLS_HANDSHAKE_RECORD: u8 = 22;
-/// The record that ends a TLS handshake is shorter than this, and a request with a token is longer.
+/// The size that distinguishes a request from the end of a TLS handshake. The record that ends the
+/// handshake is shorter than this, and a request with a token is longer.
 const REQUEST_BYTES_MIN: usize = 120;
 
 /// A TCP proxy that forwards one request to a node and withholds the response. The connection hangs

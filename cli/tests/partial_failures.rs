@@ -107,7 +107,7 @@ fn node_leaves_only_after_another_has_a_backup_and_a_dead_one_is_explained() {
 #[test]
 fn commands_name_every_dead_node_and_stop_waiting_for_its_backup() {
     let home = TestHome::new();
-    // At this rate the backup is still running when its node dies.
+    // Limit backups to one byte per second, so that the backup is still running when its node dies.
     let (mut cluster, _) = start_cluster_with::<2>(&home, "[backup]\nbytes_per_second = 1\n");
     let addresses = cluster.addresses();
     let [backup, status] =

@@ -41,7 +41,7 @@ fn survivor_recovers_with_all_its_data_and_new_nodes_join() {
     for node in [2, 3] {
         cluster.kill(node);
     }
-    // Node 2 keeps its disk, and is restarted at the end.
+    // Delete only node 3's data. Node 2 keeps its disk, and is restarted at the end of the test.
     std::fs::remove_dir_all(&cluster.nodes[2].data).expect("the file exists");
     let first_plan: Value = serde_json::from_str(&stdout(&plan())).expect("JSON");
     assert_eq!(first_plan["groups"].as_array().map(Vec::len), Some(5), "{first_plan}");
@@ -108,8 +108,8 @@ fn recover_accepts_node_key_and_leaves_no_root_owned_files() {
     cluster.kill(1);
     let file = cluster.nodes[0].config_path().to_owned();
     let data = cluster.nodes[0].data.clone();
-    // As under systemd: the configured key file exists only while the node runs, and the node runs
-    // as another user.
+    // Simulate a node under systemd: the configured key file exists only while the node runs, and
+    // the node runs as another user.
     let [configured, stored] = ["given.key", "kept.key"].map(|name| home.dir.path().join(name));
     std::fs::rename(data.join("node.key"), &stored).expect("the rename succeeds");
     let text = std::fs::read_to_string(&file).expect("readable");

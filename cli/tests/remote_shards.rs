@@ -1,8 +1,9 @@
-//! Tests remote shards on six real nodes with the default settings.
+//! Tests requests to nodes that do not hold the shard concerned (a remote shard), on six real nodes
+//! with the default settings.
 //!
-//! The Rust client uses encryption through nodes that hold neither its users' nor its
-//! conversation's shard, and then that shard is lost. `tests/integration/tests/remote_shards.rs`
-//! tests the other features through such nodes.
+//! The Rust client uses encryption through nodes that hold neither the shard of its users nor that
+//! of its conversation. Then that shard is lost. `tests/integration/tests/remote_shards.rs` tests
+//! the other features through such nodes.
 
 mod merge;
 

@@ -36,7 +36,8 @@ impl OldConnection {
         self.0.writer.send(&mut frames).await.expect("the connection is open");
     }
 
-    /// Sends `old-{order}` as the successor of `old-{order - 1}`; returns the code of a refusal.
+    /// Sends the message `old-{order}`, and names `old-{order - 1}` as its predecessor. Returns the
+    /// error code if the node refuses the message.
     async fn send(&mut self, order: u64) -> Option<String> {
         let before = MessageId::parse(&format!("old-{}", order - 1)).expect("a valid id");
         let predecessor =

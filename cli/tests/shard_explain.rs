@@ -55,7 +55,8 @@ impl FaultHarness<'_> {
         self.cluster.join(node, &join);
     }
 
-    /// Waits until node 3's shard has the verdict that it had before the disk was filled.
+    /// Waits until the shard whose preferred leader is node 3 again has the verdict that it had
+    /// before the disk was filled.
     fn wait_for_disk_recovery(&self) {
         eventually("the disk is no longer reported as low", || {
             let shard = self.resolve_shard(ShardSelector::PreferredBy(3)).to_string();

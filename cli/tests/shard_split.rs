@@ -119,7 +119,7 @@ fn shards_split_under_load_and_a_crash_without_failed_sends() {
 
     let audit = cluster.run_ok(&["audit", "ls"]).to_string();
     assert!(audit.contains("into shard 5") && audit.contains("split from shard"), "{audit}");
-    // The restarted node lists a shard once it hosts it again.
+    // Wait for the restarted node. It lists a shard only once it hosts that shard again.
     eventually("all eight shards are hosted", || highest_hosted_group(&cluster) == 8);
     for group in 1..=8 {
         eventually("every node knows the shard's leader", || {

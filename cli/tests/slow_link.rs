@@ -25,7 +25,7 @@ const MESSAGES: usize = 12;
 const SLOW_MESSAGES: usize = 5;
 /// Reading a page of this many messages takes longer than the Rust client's request timeout.
 const PAGE_MESSAGES: usize = 2;
-/// The queue of a slow UDP link holds about a second of full packets.
+/// The length of a slow UDP link's queue. This is about one second's worth of full packets.
 const QUEUED_PACKETS_MAX: usize = 8;
 /// An empty, masked pong frame.
 const PONG: [u8; 6] = [0x8a, 0x80, 0, 0, 0, 0];
@@ -94,7 +94,7 @@ async fn websocket_over_http2_delivers(api: &RestClient, user: &str) {
         TcpStream::connect(slow_tcp_link(api.address).await).await.expect("the link listens");
     let (mut sender, connection) = h2::client::handshake(link).await.expect("HTTP/2");
     tokio::spawn(connection);
-    // The setting that enables extended CONNECT arrives in the node's first frame.
+    // Wait for the node's first HTTP/2 frame, which has the setting that enables extended CONNECT.
     while !sender.is_extended_connect_protocol_enabled() {
         sleep(Duration::from_millis(20)).await;
     }

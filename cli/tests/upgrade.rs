@@ -166,7 +166,8 @@ fn rolling_upgrade_works_under_load_and_is_final_once_finished() {
     let load = BackgroundLoad::start(&config);
     let receivers = Receivers::start(&load, &config);
 
-    // The new build reads from old replicas, and the new features stay off.
+    // Check that a node on the new build can read a shard whose replicas run the old build, and
+    // that the new features stay off.
     cluster.upgrade(first, &new);
     load.wait_for_acks(60);
     data.assert_readable_through(&cluster, first);
@@ -218,7 +219,8 @@ fn rolling_upgrade_works_under_load_and_is_final_once_finished() {
     }
     load.wait_for_acks(100);
 
-    // Now the old build is refused, both for a member and for a joining node.
+    // From now on, a node that runs the old build is refused, whether it is already a member or
+    // tries to join.
     let code = cluster.upgrade_expecting_exit(2, &old);
     let log = cluster.nodes[1].log();
     match old {

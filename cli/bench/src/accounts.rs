@@ -107,14 +107,15 @@ impl<'a> Provisioner<'a> {
             .await
     }
 
-    /// Creates a channel of `owner` and adds the users numbered 1 to `members`. Returns its ID.
+    /// Creates a channel owned by `owner`, and adds the users numbered 1 to `members`. Returns the
+    /// channel's ID.
     pub(super) async fn create_channel(
         &self,
         owner: &Account,
         members: usize,
     ) -> Result<String, Failure> {
-        // Let the node generate the channel's id, because a user may not choose an id while
-        // registration is closed.
+        // Let the node generate the channel's id. If the cluster does not let users register
+        // themselves, it does not let them choose an id either.
         let body = json!({ "kind": "channel" });
         let channel = self.post_group(owner, &body).await?;
         let path = format!("/v1/groups/{channel}/members");

@@ -79,7 +79,8 @@ pub struct BenchSendArgs {
     /// Make receivers send delivery receipts
     #[arg(long)]
     pub(crate) confirm: bool,
-    /// Choose which receivers are connected; delivery latency is measured at those
+    /// Choose which receivers are connected; delivery latency is measured at the connected
+    /// receivers
     #[arg(long, value_name = "MODE", default_value = "sample")]
     pub(crate) readers: ReaderMode,
     /// Also follow the event feed with the API key or operator token in this file, and measure the

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-/// Messages tracked at once. The oldest is dropped first, so that a disconnected member cannot make
-/// the map grow without bound.
+/// Maximum number of messages that are tracked at once. Beyond that, the oldest is dropped. Without
+/// a limit, one disconnected member would make the map grow without bound.
 const TRACKED_MAX: usize = 65_536;
 
 /// Delivery counts of the messages in flight, keyed by their scheduled send time.

@@ -3,8 +3,9 @@
 //! It measures how long a post takes to reach half of the members and all of them, and the nodes'
 //! memory per connection.
 //!
-//! Posts are sent one at a time, with `POST /v1/messages`. A member's task only checks each post's
-//! seq and notes the time, and the posting task is woken once per post.
+//! Posts are sent one at a time, with `POST /v1/messages`. Each member has a task that only checks
+//! the seq of each post and records its arrival time. The task that sends the posts is woken only
+//! once per post.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard},
@@ -41,7 +42,8 @@ const FILES_RESERVE: u64 = 256;
 /// How long a connection may wait for the channel's head (its latest seq). The node sends the head
 /// to a new member only once the user's shard has learned of the membership.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// A member that does not have a post after this time has missed it.
+/// How long to wait for a post to arrive. A member that has not received the post by then counts as
+/// having missed it.
 const POST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the benchmark and prints the result.
@@ -85,7 +87,7 @@ struct ChannelResult {
     connected: u32,
     /// For each post, the time from the send until half of the connected members had it.
     median_member: LatencyHistogram,
-    /// For each post, the time from the send until all of them had it.
+    /// For each post, the time from the send until all connected members had it.
     last_member: LatencyHistogram,
     /// The resident memory of all nodes in bytes, before the first connection and after the last
     /// post.
@@ -168,7 +170,8 @@ async fn connect_members(
     Ok(readers)
 }
 
-/// Connects a member and waits for the channel's head, after which the node sends every post.
+/// Connects a member and waits until the node sends the channel's head (its latest seq). From then
+/// on, the node sends every new post to this connection.
 async fn connect_member(
     state: &WorkerState,
     member: &Account,

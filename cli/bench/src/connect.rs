@@ -24,7 +24,7 @@ use super::{
 use crate::args::BenchConnectArgs;
 
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Memory usage has settled after this many samples without a new minimum.
+/// Memory usage counts as settled once this many samples have been taken without a new minimum.
 const STABLE_SAMPLES: u32 = 8;
 /// Samples after which the benchmark stops waiting for memory usage to settle.
 const SETTLE_SAMPLES_MAX: u32 = 90;

@@ -170,7 +170,8 @@ pub(super) struct ConnectionDriver {
     slot: ClientSlot,
     conn: FramedConnection,
     window: MeasurementWindow,
-    /// Keeps a fixed number of messages in flight, instead of following the pacer.
+    /// Whether the connection keeps a fixed number of messages in flight (closed loop). Otherwise
+    /// it sends on each tick of the pacer, which ticks at a fixed rate.
     closed_loop: bool,
     /// Messages sent so far, not counting resends.
     sent_count: u64,
@@ -183,7 +184,7 @@ pub(super) struct ConnectionDriver {
     next_target: usize,
     last_tag: u64,
     out: VecDeque<Bytes>,
-    /// No send before this time, because a node asked the client to retry later.
+    /// Set when a node has asked the client to retry later. Nothing is sent before this time.
     retry_at: Option<Instant>,
 }
 
@@ -310,8 +311,8 @@ impl ConnectionDriver {
             return;
         }
         while self.in_flight() < self.state.in_flight_max {
-            // Read the clock again for each message, because messages are identified by their
-            // scheduled times.
+            // Read the clock again for each message. A message is identified by its scheduled time,
+            // so two messages must not share one.
             let now = Instant::now();
             if now >= self.window.end {
                 return;

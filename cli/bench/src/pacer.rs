@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use tokio::{sync::mpsc, time::Instant};
 
-/// Ticks that may be queued for one client. Further ticks count as missed.
+/// Maximum number of ticks that may be queued for one client. A tick tells the client to send one
+/// message. Ticks beyond this limit count as missed.
 pub(super) const BACKLOG_MAX: usize = 4096;
 /// The shortest time for which the pacer sleeps. At high rates, all ticks within this interval are
 /// handled in one wake-up of the pacer and the workers. The resulting delay counts towards the
@@ -38,8 +39,9 @@ pub(super) fn send_ticks(
         match client.try_send(at) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => missed += 1,
-            // The client has stopped. That is expected at `until`, so the tick counts as missed
-            // only if it is earlier. A client that stopped early has already recorded the reason.
+            // The client has stopped. Clients are expected to stop at `until`, so the tick counts
+            // as missed only if that time has not come yet. A client that stopped early has already
+            // recorded the reason.
             Err(mpsc::error::TrySendError::Closed(_)) => {
                 missed += u64::from(Instant::now() < until)
             }

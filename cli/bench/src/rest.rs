@@ -16,11 +16,11 @@ use super::{
     topology::Topology,
 };
 
-/// Returns a receive-only client slot for each REST sender who also receives messages from another
-/// user.
+/// Returns a receive-only connection (a client slot) for each REST sender who also receives
+/// messages from another user.
 ///
-/// Senders who receive nothing from others get no connection, because the node would use it to
-/// deliver their own messages back to them.
+/// A sender who receives nothing from others gets no connection. The node would only use it to
+/// deliver the sender's own messages back.
 pub(super) fn receiver_slots(accounts: &[Account], topology: &Topology) -> Vec<ClientSlot> {
     let mut receivers = BTreeSet::<usize>::new();
     for (sender, targets) in topology.targets.iter().enumerate() {
@@ -37,7 +37,8 @@ pub(super) fn receiver_slots(accounts: &[Account], topology: &Topology) -> Vec<C
         .collect()
 }
 
-/// Sends until the window ends: on each of the pacer's ticks, or else as fast as the node answers.
+/// Sends messages until the measurement window ends. With a pacer, sends one on each of its ticks.
+/// Without one, sends as fast as the node answers.
 pub(super) async fn send_messages(
     state: &WorkerState,
     mut slot: ClientSlot,

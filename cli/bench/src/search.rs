@@ -32,8 +32,10 @@ pub(super) struct SearchProbe {
 pub(super) struct SearchStats {
     /// For each probe, the time from sending the message to the response that contained it.
     found: LatencyHistogram,
-    /// How long the last probe had been waiting when the window ended. The load stops at that
-    /// point, so a result that arrived later would not be representative.
+    /// How long the last probe had been waiting when the measurement window ended.
+    ///
+    /// That probe is abandoned. The load stops when the window ends, so a later result would not be
+    /// representative.
     unfinished: Duration,
     /// Requests that failed.
     errors: u64,

@@ -78,8 +78,8 @@ pub(super) struct BenchStats {
     pub(super) deliveries: LatencyHistogram,
     /// Latency until the last member received a message. Only the fan-out benchmark records it.
     pub(super) last_arrivals: LatencyHistogram,
-    /// Sends within the window that a node refused with a retry hint because of a rate limit or
-    /// overload.
+    /// The number of sends within the measurement window that a node refused because of a rate
+    /// limit or overload, and for which it said when to retry.
     pub(super) refused: u64,
     /// Other error responses, lost connections and sends that never got a response.
     pub(super) errors: u64,

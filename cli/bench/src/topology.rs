@@ -60,8 +60,9 @@ impl Topology {
                 let is_online = connect_all || k % SAMPLE_ONE_IN == 0;
                 let next = (from + 1 + round % (users - 1)) % users;
                 let to = if is_online { next } else { users + k / CONVERSATIONS_PER_OFFLINE_USER };
-                // Two users can have only one direct conversation. With three or more users, each
-                // pair occurs at most once in the first round, so that round can use direct
+                // Use a direct conversation only if its two users do not have one yet. Each round
+                // gives every client one more conversation. With three or more users, each pair
+                // occurs at most once in the first round, so that round can use direct
                 // conversations. Later rounds may repeat a pair, so they use groups.
                 ConversationPlan {
                     members: vec![from, to],

@@ -59,8 +59,8 @@ async fn scrape_all(target: &TargetCluster) -> Vec<Scrape> {
     scrapes.unwrap_or_default()
 }
 
-/// Returns the metrics of the nodes that receive the load, through their client ports. Returns `None`
-/// without an operator's token, or if a node does not respond.
+/// Fetches the metrics of the nodes that receive the load, through their client ports. Returns
+/// `None` if the benchmark has no operator's token, or if a node does not respond.
 async fn scrape_as_operator(target: &TargetCluster) -> Option<Vec<Scrape>> {
     let admin = AdminClient::new(&target.config, Some(target.admin_token.clone()?)).ok()?;
     let nodes: Vec<_> = admin.nodes().iter().map(|node| admin.for_node(*node)).collect();

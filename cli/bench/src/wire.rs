@@ -14,8 +14,8 @@ use super::text;
 
 /// Length of the timestamp at the start of each message text: four groups of four hex digits.
 ///
-/// It is split into groups because, as a single word, it would add a new term to the search index
-/// with every message.
+/// The digits are split into groups to keep the search index small. As a single word, the timestamp
+/// would add a new term to the index with every message.
 const TIMESTAMP_BYTES: usize = 19;
 
 /// The start time of one benchmark run. Each message text begins with its scheduled send time,
@@ -82,7 +82,8 @@ pub(super) struct PendingSend {
     /// Index into the sending client's conversations.
     pub(super) target_index: usize,
     pub(super) to: send::To,
-    /// Order number. 0 lets the node assign one in arrival order.
+    /// The message's order number: the device's own count of its messages to the conversation. With
+    /// 0, the node assigns the number in order of arrival.
     pub(super) order: u64,
     pub(super) scheduled_at: Instant,
 }

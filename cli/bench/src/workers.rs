@@ -125,7 +125,8 @@ async fn run_worker<W: Workload>(
         .try_collect()
         .await;
     let tasks = dialled?;
-    // The receiver is gone only if the benchmark has already failed.
+    // Report that all of this thread's connections are open. A send error can be ignored: the
+    // channel is closed only if the benchmark has already failed.
     let _ = ready.send(());
     drop(ready);
     for task in tasks {

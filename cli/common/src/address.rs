@@ -67,7 +67,7 @@ fn is_valid_hostname(host: &str) -> bool {
             && label.chars().all(is_allowed)
             && !label.ends_with('-')
     };
-    // A host whose last label is numeric is a mistyped IP address.
+    // Reject a host whose last label is numeric, because it is a mistyped IP address.
     let ends_in_number =
         host.rsplit('.').next().is_some_and(|last| last.chars().all(|c| c.is_ascii_digit()));
     host.len() <= NAME_BYTES_MAX && host.split('.').all(is_label) && !ends_in_number

@@ -36,8 +36,8 @@ pub struct Context {
     pub operations: Vec<Address>,
     /// Path to the CA certificate.
     pub ca: PathBuf,
-    /// Cached contents of `ca`. Used if that file is missing, or empty because a shell is
-    /// overwriting it.
+    /// A cached copy of the contents of the file `ca`. It is used if the file is missing or empty.
+    /// The file is empty while a shell redirection is overwriting it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_copy: Option<String>,
     /// Path to the session file, if it is not next to the context file. A demo that runs with
@@ -462,7 +462,8 @@ mod tests {
         assert_eq!(missing.exit, Exit::NotFound);
         fs::write(&ca, "one").expect("writable");
         let cached = context().with_cached_ca();
-        // With `synod cert ca > ca.pem`, the shell truncates the file before the command starts.
+        // Simulate `synod cert ca > ca.pem`, where the shell truncates the file before the command
+        // starts. The cached copy must then be used.
         fs::write(&ca, "").expect("writable");
         assert_eq!(cached.ca_pem(), Ok(b"one".to_vec()));
         let message = context().ca_pem().expect_err("the file is empty").to_string();

@@ -55,7 +55,8 @@ pub struct Failure {
     pub message: String,
 }
 
-/// The outcome of a command. `Ok` may carry any exit code, such as that of a degraded cluster.
+/// The outcome of a command. `Ok` may carry a nonzero exit code, for example to report that the
+/// cluster is degraded.
 pub type CommandResult = Result<Exit, Failure>;
 
 impl Failure {

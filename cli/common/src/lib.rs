@@ -7,10 +7,10 @@
 //!    cluster profile, or give each [`address`] directly. A command can also reach a node on this
 //!    machine through the node's [`operations`] port. [`node_config`] finds that port in the node's
 //!    configuration, and [`scrape`] parses the metrics that the port serves.
-//! 2. It does its work, inside [`block_on`] if that is async. A long-running command listens for
+//! 2. It does its work. Async work runs inside [`block_on`]. A long-running command listens for
 //!    [`signals`].
-//! 3. It prints the result through [`output`], and untrusted text through [`style`]. An error is an
-//!    [`exit::Failure`], whose exit code tells a script whether to retry.
+//! 3. It prints the result through [`output`], and makes untrusted text safe to print with
+//!    [`style`]. An error is an [`exit::Failure`], whose exit code tells a script whether to retry.
 
 pub mod address;
 pub mod args;

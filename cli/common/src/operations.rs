@@ -135,8 +135,8 @@ pub async fn reload_config(
 ) -> Result<ConfigReload, Failure> {
     request_json(address, Method::POST, "/reload", Some(credential), "").await.map_err(|failure| {
         match failure.exit {
-            // No response arrived, so the node may have reloaded its configuration. Do not add a
-            // message that says it is unchanged.
+            // No response arrived, so the node may or may not have reloaded its configuration. Do
+            // not add "nothing was changed" to the error message.
             Exit::Unavailable => failure,
             _ => reload_failure(&failure),
         }
@@ -156,8 +156,10 @@ pub async fn list_backups(
     request_json(address, Method::GET, "/backups", Some(credential), "").await
 }
 
-/// Asks a node to open a claim, which is then redeemed to become an operator. The request is signed
-/// with the node's own key. The response says where to redeem the claim.
+/// Asks a node to open an operator claim. Whoever redeems the claim becomes an operator of the
+/// cluster.
+///
+/// The request is signed with the node's own key. The response says where to redeem the claim.
 pub async fn open_claim(
     address: &Address,
     signed: &NodeSignedClaim,

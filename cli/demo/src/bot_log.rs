@@ -10,8 +10,8 @@ use super::checker::{
     SendRecord,
 };
 
-/// Maximum number of sends that are retained, which is more than the bots make in one round. If
-/// rounds cannot be verified, the bots pause at this limit.
+/// Maximum number of sends that the log retains. This is more than the bots make in one round. If
+/// rounds cannot be verified, the log keeps growing, and the bots pause when it reaches this limit.
 const SENT_MAX: usize = 100_000;
 
 /// The log of all bots for the current round, and the positions at which earlier rounds ended.
@@ -109,8 +109,9 @@ impl BotLog {
 
     /// Ends the round, discards what was verified, and returns the number of verified messages.
     ///
-    /// A send with an unknown outcome is retained, because it may still be stored later. It is
-    /// discarded once a later message from the same bot has been stored in that conversation.
+    /// A send with an unknown outcome stays in the log, because the cluster may still store its
+    /// message. Such a send is discarded once the cluster has stored a later message from the same
+    /// bot in that conversation.
     pub(crate) fn finish_round(&mut self, histories: &[ReplicaHistory]) -> u64 {
         let ends = self.last_seqs(histories);
         let verified = ends.iter().zip(&self.base).map(|(end, base)| end - base).sum();

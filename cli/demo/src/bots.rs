@@ -36,8 +36,8 @@ const IN_FLIGHT_MAX: usize = 3;
 /// How long a send is retried. It exceeds the duration of any fault, so a fault alone never fails a
 /// send.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a registration or login is retried. All users sign in at once, and on a busy machine
-/// their password hashes queue for a long time.
+/// How long a registration or login is retried. The time is long because all users sign in at once,
+/// and on a busy machine they wait a long time for their passwords to be hashed.
 const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum interval between displayed bot messages, to keep the screen readable.
 const DISPLAY_INTERVAL: Duration = Duration::from_millis(400);
@@ -87,7 +87,8 @@ impl SharedBotState {
         self.enabled.send_replace(enabled && self.failure().is_none());
     }
 
-    /// Returns whether no send is in flight. Meaningful once the bots are paused.
+    /// Returns whether no send is in flight. The result is meaningful only after the bots have been
+    /// paused.
     pub(crate) fn is_drained(&self) -> bool {
         self.log.lock().in_flight() == 0
     }

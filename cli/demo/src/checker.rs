@@ -27,7 +27,7 @@ pub(crate) enum SendOutcome {
     Acked { seq: u64 },
     /// Definitely not stored.
     Refused,
-    /// No response in time. The message may have been stored, or may still be.
+    /// No response arrived in time. The message may have been stored, or may be stored later.
     Unknown,
 }
 
@@ -62,14 +62,17 @@ pub(crate) struct CheckerInput {
     pub(crate) members: Vec<Vec<BotIndex>>,
     /// For each conversation, the last seq verified in earlier rounds.
     pub(crate) base: Vec<u64>,
-    /// For each conversation and bot, the last message number of earlier rounds.
+    /// For each conversation and bot, the number of the last message that the bot sent in earlier
+    /// rounds of verification.
     pub(crate) verified_counts: BTreeMap<(ChatIndex, BotIndex), u64>,
     pub(crate) sent: Vec<SendRecord>,
     /// For each bot, the messages that it received, in arrival order.
     pub(crate) received: Vec<Vec<(ChatIndex, HistoryRow)>>,
     pub(crate) histories: Vec<ReplicaHistory>,
-    /// Whether the demo ran without injecting faults. In that mode, faults from outside the demo
-    /// may have cost the cluster its quorum, so an unanswered send does not count as an anomaly.
+    /// Whether the demo ran without injecting faults.
+    ///
+    /// In that mode, an unanswered send does not count as an anomaly, because faults caused from
+    /// outside the demo may have left the cluster without a quorum.
     pub(crate) no_chaos: bool,
 }
 
@@ -80,8 +83,8 @@ pub(crate) struct Findings {
     pub(crate) lost: u64,
     /// Stored, or delivered to a bot, more than once.
     pub(crate) duplicated: u64,
-    /// Inconsistent with the sender's order, the acknowledged seq or another replica, or delivered
-    /// out of order.
+    /// Messages that were delivered out of order, or whose stored position contradicts the sender's
+    /// order, the acknowledged seq or another replica.
     pub(crate) reordered: u64,
     /// Stored, but never delivered to a member.
     pub(crate) undelivered: u64,
@@ -194,7 +197,8 @@ impl<'a> RoundChecker<'a> {
         self.input.base.get(chat).copied().unwrap_or(0)
     }
 
-    /// Returns the last message number of earlier rounds for the tag's bot and conversation.
+    /// Returns the number of the last message that the bot of `tag` sent to the conversation of
+    /// `tag` in earlier rounds.
     fn verified_count(&self, tag: MessageTag) -> u64 {
         self.input.verified_counts.get(&(tag.chat, tag.bot)).copied().unwrap_or(0)
     }
@@ -422,8 +426,8 @@ pub(crate) fn decide_verdict(findings: &Findings, run: RunSummary) -> Verdict {
     if !findings.is_clean() || run.crashes > 0 {
         Verdict::Fail
     } else if run.histories == 0 {
-        // Check this before `acked`, which is updated only after the histories have been read back
-        // and would therefore be 0 too.
+        // Check `histories` before `acked`. `acked` is updated only after the histories have been
+        // read back, so it would be 0 too, and the verdict would give the wrong reason.
         Verdict::Incomplete("nothing was read back")
     } else if run.acked == 0 {
         Verdict::Incomplete("nothing was acknowledged")

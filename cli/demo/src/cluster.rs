@@ -154,7 +154,8 @@ impl DemoCluster {
     /// If the node exits before it is ready, it is started again. The demo continues, but the crash
     /// counts against the run's verdict.
     pub(crate) async fn restart(&self, index: usize) -> Result<(), Failure> {
-        // The fault injector and the monitor may both try to restart the node.
+        // Take the lock, because the fault injector and the monitor task may both try to restart
+        // the node at the same time.
         let _guard = self.nodes[index].restart_lock.lock().await;
         let mut retries = 0;
         while self.state(index) != NodeState::Serving {
@@ -162,8 +163,8 @@ impl DemoCluster {
             match self.wait_until_ready(index).await {
                 Err(failure) if retries < RESTART_RETRIES_MAX => {
                     retries += 1;
-                    // If the process handle is gone, the monitor task saw the exit first and has
-                    // already logged and counted it.
+                    // Log and count the exit. If the process handle is gone, the monitor task saw
+                    // the exit first and has already done both.
                     if let Some(mut process) = self.nodes[index].process.lock().await.take() {
                         let crashed = process.exit_status().is_none_or(is_crash);
                         self.dashboard.lock().crashes += usize::from(crashed);

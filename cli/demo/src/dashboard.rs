@@ -161,8 +161,8 @@ impl Dashboard {
         self.chat.push_back((conversation, line));
     }
 
-    /// Returns the acknowledgements in each of the last `seconds` full seconds before `now`, oldest
-    /// first.
+    /// Returns the number of acknowledgements in each of the last `seconds` full seconds before
+    /// `now`, oldest first.
     pub(crate) fn ack_rates(&self, now: Duration, seconds: u64) -> Vec<u64> {
         let now = now.as_secs();
         let count_at = |second: u64| {

@@ -45,7 +45,8 @@ pub(crate) struct DemoState {
     schema: String,
     pub(crate) port_base: u16,
     nodes: u16,
-    /// The number of shards that the cluster was bootstrapped with, unless it was the default.
+    /// The number of shards that the cluster was bootstrapped with, or `None` if it used the
+    /// default number.
     shards: Option<u32>,
     /// Runs so far, including this one. The bots get new names in each run.
     pub(crate) runs: u64,
@@ -57,7 +58,8 @@ pub(crate) struct DemoState {
     /// The token of the operator that the demo registers with `claim`.
     #[serde(default = "operator_secret")]
     pub(crate) operator: String,
-    /// The secret from which the secret of each sign-in link is derived.
+    /// The master secret for the sign-in links of the demo's web pages. Each link has its own
+    /// secret, which is derived from this one.
     #[serde(default = "link_secret")]
     pub(crate) link_secret: String,
     /// The sign-in link of each page, stored so that scripts can read it from the file. The links

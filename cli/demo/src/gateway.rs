@@ -1,14 +1,15 @@
 //! The demo's load balancer for browsers. It also handles the demo's sign-in links.
 //!
-//! A page must keep working after the node that served it has died, and a browser does not trust
-//! the nodes' certificates. So the demo serves each page on its own loopback port, and forwards
-//! every request to a node that is serving. Separate ports are separate origins, so one browser can
-//! hold both users' sessions.
+//! Browsers cannot use the nodes directly, for two reasons: a page must keep working after the node
+//! that served it has died, and a browser does not trust the nodes' certificates. So the demo
+//! serves each page on its own loopback port, and forwards every request to a node that is serving.
+//! Separate ports are separate origins, so one browser can hold the sessions of both of the demo's
+//! human users.
 //!
-//! A link has the form `http://ADDRESS/#demo=SECRET`. The page exchanges the secret for credentials
-//! at `/demo/credentials` on its own origin. Only this module serves that path. Nodes do not, so a
-//! link cannot be used to sign in to any other cluster. Each page has its own secret, so a user's
-//! link reveals neither another user's password nor the operator's token.
+//! A sign-in link has the form `http://ADDRESS/#demo=SECRET`. The page exchanges the secret for
+//! credentials at `/demo/credentials` on its own origin. Only this module serves that path. Nodes
+//! do not, so a link cannot be used to sign in to any other cluster. Each page has its own secret,
+//! so a user's link reveals neither another user's password nor the operator's token.
 //!
 //! The `Host` and `Origin` headers are not checked. Another site could reach these ports, for
 //! example by DNS rebinding, but would gain nothing: it does not know the secret, and the nodes

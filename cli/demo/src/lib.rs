@@ -133,8 +133,8 @@ async fn demo(args: DemoArgs) -> CommandResult {
     report_verdict(&args, output_mode, &dashboard.lock(), outcome, signals.graceful.is_cancelled())
 }
 
-/// Completes if the user interrupts the demo before the bots have started, when there is nothing to
-/// verify.
+/// Completes if the user interrupts the demo before the bots have started. At that point there is
+/// nothing to verify yet.
 async fn interrupted_during_startup(signals: &ShutdownSignals, clock: &DemoClock) {
     signals.graceful.cancelled().await;
     if clock.has_started() {

@@ -53,7 +53,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The normal rate: at most about a hundred messages per second in total.
 const NORMAL_RATE: SendRate = SendRate { pause: DurationRange { low_ms: 40, high_ms: 160 } };
-/// The rate for a long-running cluster that others use: about one message per second in total.
+/// The send rate when the demo runs as a long-lived cluster for people or other programs to use:
+/// about one message per second in total.
 const BACKGROUND_RATE: SendRate = SendRate { pause: DurationRange { low_ms: 3000, high_ms: 9000 } };
 
 /// One run of the demo.
@@ -234,8 +235,8 @@ impl DemoRun<'_> {
         config
     }
 
-    /// Claims operator rights, so that commands such as `synod node join-token` work with the
-    /// demo's context.
+    /// Registers the demo as an operator of its cluster, so that commands such as
+    /// `synod node join-token` work with the demo's context.
     async fn become_operator(&self, context: &Context) {
         let state = &self.dir.state;
         let claimed = context.register_operator(&state.claim, "demo", &state.operator).await;
@@ -314,8 +315,8 @@ impl DemoRun<'_> {
         dashboard.instructions = instructions;
     }
 
-    /// Writes a context for each human user, and returns the commands with which they can chat with
-    /// each other.
+    /// Writes a context (a saved cluster profile) for each human user. Returns the shell commands
+    /// with which those users can chat with each other.
     async fn write_contexts(&self, humans: &[Credentials]) -> Vec<String> {
         let mut context = Context {
             nodes: self.cluster.layouts().map(|layout| layout.client.into()).collect(),

@@ -50,8 +50,9 @@ const RECOVERY_TIME: Duration = Duration::from_millis(1500);
 const DURATION: DurationRange = DurationRange { low_ms: 1500, high_ms: 3000 };
 /// Range of the pause between faults.
 ///
-/// Sends that start up to 2 s after a fault count towards the stall that is measured for that
-/// fault. The pause is longer, so that this period ends before the next fault begins.
+/// The demo measures how long sends stall because of each fault, and includes the sends that start
+/// up to 2 s after the fault ends. The pause is longer than 2 s, so that this measurement ends
+/// before the next fault begins.
 const PAUSE: DurationRange = DurationRange { low_ms: 2200, high_ms: 3500 };
 /// Range of the pause before the first fault, in which the bots start sending.
 const FIRST_PAUSE: DurationRange = DurationRange { low_ms: 1000, high_ms: 1600 };

@@ -1,7 +1,8 @@
 //! Displays the demo's dashboard: redrawn in place on a terminal, and as log lines otherwise.
 //!
-//! It uses crossterm directly. ratatui's inline viewport has a fixed height, and clears the screen
-//! when the window narrows, which would erase the passwords printed above the dashboard.
+//! This module uses crossterm directly instead of ratatui. ratatui's inline viewport has a fixed
+//! height. It also clears the screen when the window narrows, which would erase the passwords
+//! printed above the dashboard.
 
 use std::{
     io::{self, Write as _},

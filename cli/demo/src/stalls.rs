@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-/// Sends started this long after a fault still count towards its stall.
+/// A send that starts within this time after the end of a fault still counts towards that fault's
+/// stall.
 pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// The stalls of all faults of a run. Times are relative to the start of the run.

@@ -61,7 +61,8 @@ fn headline(board: &Dashboard, now: Duration) -> Vec<Span> {
         Phase::Verifying => (TextStyle::Accent, "reading all messages back from every node"),
         Phase::Stopping => (TextStyle::Faint, "stopping"),
     };
-    // Stop the clock at the configured duration: draining and reading back do not count.
+    // Stop the displayed clock at the configured duration. The time spent afterwards on waiting for
+    // pending sends and reading the messages back does not count.
     let now = board.run_for.map_or(now, |total| now.min(total));
     let of_total =
         board.run_for.map_or(String::new(), |total| format!(" of {}", format_elapsed(total)));

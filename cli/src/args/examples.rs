@@ -11,7 +11,8 @@ pub(super) const OVERVIEW_EXAMPLES: &[Example] = &[
     ("Chat with one of its users", "synod chat bob"),
 ];
 
-/// The examples of all commands. Each is shown in the help of the command that it starts with.
+/// The examples of all commands. Each example is shown in the help of the command that its command
+/// line runs.
 pub(super) const EXAMPLES: &[Example] = &[
     ("Run for 30 seconds and print the verdict", "synod demo --for 30s"),
     ("Run six nodes, each of which stores half of the shards", "synod demo --nodes 6"),

@@ -1,4 +1,4 @@
-//! Adds to clap's help what it cannot derive: titled groups of commands in `synod --help`, and
+//! Extends the help that clap generates. It adds titled groups of commands to `synod --help`, and
 //! examples below the help of every command.
 
 use clap::builder::Styles;

@@ -107,9 +107,9 @@ async fn rotate_node_certificates(RotateCertArgs { admin, node }: RotateCertArgs
 /// Lists the `requested` nodes that still have the same certificate as in `before`, or returns
 /// `None` if there are none.
 ///
-/// The certificates are compared because `now` may come from a node that lags behind and has not
-/// seen the renewal request yet. Its list then shows no pending request, although nothing has been
-/// renewed.
+/// It is not enough to check that `now` shows no pending renewal request. `now` may come from a
+/// node that lags behind and has not seen the request yet, even though nothing has been renewed.
+/// The certificates themselves are therefore compared.
 fn pending_renewals(
     before: &CertificateList,
     requested: &[u64],

@@ -41,7 +41,7 @@ const SYSTEM_FILES: [(&str, &str); 4] = [
 #[derive(Default)]
 struct BundleContents {
     files: Vec<(String, Vec<u8>)>,
-    /// Items that could not be collected. Any of them makes the bundle partial.
+    /// The items that could not be collected. If there are any, the bundle counts as partial.
     missing: Vec<(String, String)>,
     /// Items that were not requested, or that this machine does not have.
     skipped: Vec<(&'static str, String)>,

@@ -1,7 +1,9 @@
-//! `synod import`: sends a file of JSON lines to the cluster, in parts of one request each.
+//! `synod import`: sends a file of JSON lines to the cluster. The file is split into parts, and
+//! each part is sent in one request.
 //!
-//! It reads the file twice. The first pass finds out how the [`members`] of existing groups differ
-//! from those in the file. The second pass sends these differences along with the other lines.
+//! The command reads the file twice. The first pass finds out how the [`members`] of existing
+//! groups differ from those in the file. The second pass sends these differences along with the
+//! other lines.
 
 mod members;
 
@@ -173,8 +175,9 @@ impl Upload {
         let part = Bytes::from(std::mem::take(&mut self.part));
         let result = with_retries(|| self.cluster.import(part.clone())).await;
         let mut counts = result.map_err(|error| self.explain(error))?;
-        // The loop below counts the changed lines again, so reset the response's count. No line is
-        // missed, because a part is short enough for the response to list all of its changed lines.
+        // A changed line is one that differs from what the cluster already has. Reset the
+        // response's count of them, because the loop below counts them again. The loop misses none:
+        // a part is short enough for the response to list all of its changed lines.
         counts.changed = 0;
         for ChangedLine { line, field } in std::mem::take(&mut counts.changed_lines) {
             let line = self.number_in_file(line);

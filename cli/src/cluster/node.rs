@@ -129,8 +129,8 @@ fn print_nodes(list: &NodeList<'_>) {
 /// Replaces the state that the cluster config records for a node with its actual state, for display
 /// to operators.
 ///
-/// The recorded state can be misleading. It stays `ready` while the node's `/readyz` check fails,
-/// and also after the node has died, until the time `repair_after` has passed.
+/// The recorded state can be misleading. It stays `ready` while the node's `/readyz` check fails.
+/// After a node has died, it also stays `ready` until the time `repair_after` has passed.
 fn correct_state(node: &mut ClusterNode, not_ready_reasons: &[String]) {
     node.state = match node.state {
         ClusterNodeState::Ready if !node.alive => ClusterNodeState::Unreachable,

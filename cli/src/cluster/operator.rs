@@ -75,8 +75,8 @@ async fn list_secrets(admin: &AdminArgs) -> CommandResult {
     })
 }
 
-/// Removes an operator. The API keys that they created and the operators that they invited are not
-/// removed, so this lists them.
+/// Removes an operator. Also lists the API keys that the operator created and the other operators
+/// that they invited, because those are not removed.
 async fn remove(admin: &AdminArgs, name: &str, dry_run: bool) -> CommandResult {
     let cluster = admin_client(admin)?;
     cluster.remove_operator(name, dry_run).await?;
@@ -148,8 +148,8 @@ async fn invite_with_node_key(admin: &AdminArgs, file: &Path) -> CommandResult {
 /// Exchanges a claim secret for operator rights, with a token that is generated and stored locally.
 async fn claim(admin: &AdminArgs, secret: &str, name: &str) -> CommandResult {
     let (context, existing_name) = context::resolve(&admin.cluster)?;
-    // With `--addr`, create a context, but only under a name given with `--ctx`, so that no other
-    // context is overwritten by accident.
+    // With `--addr`, there is no context yet, so one is created. Its name must be given with
+    // `--ctx`, so that no other context is overwritten by accident.
     let new_name = admin.cluster.ctx.as_deref().filter(|_| existing_name.is_none());
     if existing_name.is_none() && new_name.is_none() && admin.token_file.is_none() {
         let message = "name the new context with --ctx NAME, for example after the cluster";

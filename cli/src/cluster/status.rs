@@ -150,7 +150,9 @@ async fn query_once(args: &OperationsArgs) -> Result<ClusterStatus, Failure> {
         Some(ports) => {
             let replies = join_all(ports.iter().map(operations::fetch_status_quickly)).await;
             let mut cluster = ClusterStatus::from_ports(ports.into_iter().zip(replies).collect());
-            // The context lists the original nodes, but the membership may have changed since.
+            // The ports came from the context, which lists the cluster's original nodes. Nodes may
+            // have joined or left since, so query the new ones and drop the addresses of the former
+            // ones.
             if args.operations.is_empty() {
                 cluster.query_remaining_nodes(&args.admin).await;
                 cluster.drop_stale_addresses();
@@ -191,8 +193,8 @@ impl ClusterStatus {
         cluster
     }
 
-    /// Queries, through the cluster API, the live nodes whose operations port did not reply. Without
-    /// an operator token, or if they do not respond, the status is unchanged.
+    /// Uses the cluster API to query the live nodes whose operations port did not reply. Leaves
+    /// `self` unchanged if there is no operator token, or if those nodes do not respond.
     async fn query_remaining_nodes(&mut self, admin: &AdminArgs) {
         let Ok(nodes) = NodeClients::from_args(admin) else { return };
         let deadline = Instant::now() + FOLLOW_UP_TIMEOUT;
@@ -279,10 +281,12 @@ impl ClusterStatus {
 
     /// Counts the groups without a reachable leader.
     ///
-    /// A leader is reachable if it responded or a responding node reports it alive, so one node's
-    /// reply can be enough. Replies from nodes that do not reach a quorum of the metadata group are
-    /// ignored: a leader on their side of a partition cannot serve, and the other side may have
-    /// elected a new one.
+    /// A leader is reachable if it responded, or if a responding node reports it alive. One node's
+    /// reply can therefore be enough.
+    ///
+    /// Replies from nodes that do not reach a quorum of the metadata group are ignored. If such a
+    /// node is cut off by a partition, a leader on its side cannot serve, and the other side may
+    /// have elected a new leader.
     fn leaderless_group_count(&self) -> usize {
         let reachable = self.responding().filter(|node| reaches_quorum(node)).flat_map(|node| {
             let others = node.nodes.iter().filter(|other| other.alive);
@@ -315,7 +319,9 @@ impl ClusterStatus {
     }
 
     /// If the clock skew is too large, returns the node that is furthest ahead, the node that is
-    /// furthest behind, and the difference in seconds. All nodes were queried within one second.
+    /// furthest behind, and the difference in seconds.
+    ///
+    /// The reported times can be compared, because all nodes were queried within one second.
     fn excessive_clock_skew(&self) -> Option<(u64, u64, u64)> {
         let with_time = || self.responding().filter(|node| node.now_ms > 0);
         let ahead = with_time().max_by_key(|node| node.now_ms)?;
@@ -1117,7 +1123,8 @@ mod tests {
             let node = |(id, now_ms)| NodeStatus { now_ms, ..node(id, &[(0, 1, Some(1))], true) };
             cluster_of((1..).zip(clocks).map(node).collect(), false)
         };
-        // One node runs a release that does not report its time.
+        // A time of 0 stands for a node whose release does not report its time. It does not count
+        // as clock skew.
         assert_eq!(with([100_000, 0, 100_900]).health(), Health::Healthy);
         let cluster = with([100_000, 100_200, 39_000]);
         assert_eq!(cluster.health(), Health::Degraded);

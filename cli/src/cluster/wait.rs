@@ -159,8 +159,10 @@ pub(crate) async fn until_leader(
 struct DesiredState {
     node: u64,
     state: ClusterNodeState,
-    /// Whether a poll has returned this state yet. Until one has, a different state does not mean
-    /// that the request was reverted, because the responding node may not have learned of it yet.
+    /// Whether any poll has shown the node in the requested `state` yet.
+    ///
+    /// Before that, a poll that shows a different state does not mean that the request was
+    /// reverted. The responding node may just not have learned of the request yet.
     was_seen: bool,
 }
 

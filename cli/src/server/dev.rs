@@ -5,9 +5,9 @@
 //! each step that an earlier run has completed, so a later run continues with the same users and
 //! messages.
 //!
-//! The node itself is an ordinary one. The setup is unfit for production because of the
-//! [`token_server`] that runs next to it, which signs anyone in under any name. That is why every
-//! address must be a loopback address.
+//! The node itself is an ordinary one, but the [`token_server`] that runs next to it signs anyone
+//! in under any name. The setup is therefore unfit for production, and every address must be a
+//! loopback address.
 
 mod token_server;
 
@@ -201,7 +201,8 @@ impl Setup {
         Ok((operator, token))
     }
 
-    /// Returns the stored API key. Creates one if none is stored, or if that one was revoked.
+    /// Returns the stored API key. Creates a new key if none is stored, or if the stored key was
+    /// revoked.
     async fn api_key(&self, operator: &AdminClient) -> Result<String, Failure> {
         let file = self.dir.join("api-key");
         let exists = operator.api_keys().await?.keys.iter().any(|key| key.name == NAME);

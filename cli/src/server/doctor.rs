@@ -163,8 +163,8 @@ fn check_keys(config: &Config) -> CheckResult {
         let path = node_key::path(&config.data, &config.storage);
         let finding = format!("the node key {} is missing", path.display());
         let fix = "set storage.node_key to the key file of this data directory";
-        // If the key belongs outside the data directory, its absence is only a warning, because the
-        // key may be mounted only while the service runs.
+        // If the configured path of the key is outside the data directory, a missing key is only a
+        // warning. Such a key may be mounted only while the service runs.
         return if node_key::is_in_data_directory(config) {
             CheckResult::failed("keys", finding, fix)
         } else {

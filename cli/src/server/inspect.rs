@@ -107,7 +107,8 @@ impl ScratchCopy {
 
 impl Drop for ScratchCopy {
     fn drop(&mut self) {
-        // Ignore errors: the copy is in a directory for temporary files.
+        // Ignore errors. At worst, the copy is left behind in a directory that is meant for
+        // temporary files.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }

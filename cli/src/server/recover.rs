@@ -364,8 +364,8 @@ fn print_merge(merged: &MergeResult, dry_run: bool) {
     }
 }
 
-/// Fails if another node of the cluster is running, because any data that only it has would be
-/// lost.
+/// Fails if another node of the cluster is running. The recovery would leave that node out, and so
+/// lose any data that only that node has.
 async fn ensure_others_are_down(others: BTreeMap<u64, String>, ca_file: PathBuf) -> CommandResult {
     let ca_pem = std::fs::read(&ca_file).map_err(|error| {
         Failure::new(exit_for_io_error(&error), format!("{}: {error}", ca_file.display()))

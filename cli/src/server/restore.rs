@@ -71,8 +71,9 @@ pub(crate) fn verify(args: &BackupVerifyArgs) -> CommandResult {
 
 /// Maps a verification error to a failure.
 ///
-/// If the backup is damaged, the message also says what to do if the cluster is still running.
-/// Without that step, the cluster's next backup would reuse the damaged chunk.
+/// If the backup is damaged and the cluster still exists, the message tells the operator to delete
+/// the damaged file and take a new backup. If the file were kept, the cluster's next backup would
+/// reuse the damaged chunk.
 fn verify_failure(error: Error) -> Failure {
     let mut failure = backup_failure(error);
     if failure.exit == Exit::VerificationFailed {

@@ -16,7 +16,8 @@ pub(crate) struct ExposedKey {
     pub(crate) fix: String,
 }
 
-/// Returns the key, if any, that would make a copy of the data directory readable.
+/// Returns the key, if any, that is stored inside the data directory. Anyone with a copy of the
+/// directory could use that key to decrypt the data that it protects.
 pub(crate) fn find_exposed_key(config: &Config) -> Option<ExposedKey> {
     let data = &config.data;
     if node_key::is_in_data_directory(config) {

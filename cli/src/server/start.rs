@@ -305,12 +305,12 @@ async fn wait_for_stdin_close(enabled: bool) -> Result<(), Failure> {
     }
 }
 
-/// Removes `dir`, the directory of the parent process that has exited, by replacing this process
-/// with `rm`.
+/// Removes `dir` by replacing this process with `rm`. `dir` belongs to the parent process, which
+/// has exited.
 ///
-/// Storage threads can outlive the shutdown timeout and would create files again after the removal.
-/// `exec` ends those threads before `rm` starts. So when the last of the parent's nodes removes the
-/// directory, nothing is writing to it any more.
+/// Storage threads can outlive the shutdown timeout. If this process removed the directory itself,
+/// they could create files in it again. `exec` ends those threads before `rm` starts. So when the
+/// last of the parent's nodes removes the directory, nothing is writing to it any more.
 fn exit_and_remove(dir: &Path) -> CommandResult {
     // `exec` returns only if it fails, as in a container image without `rm`.
     let _ = std::process::Command::new("rm").args(["-rf", "--"]).arg(dir).exec();

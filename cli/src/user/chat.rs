@@ -1,11 +1,12 @@
 //! `synod chat`: the terminal chat client.
 //!
-//! On a terminal it runs a full-screen UI with recent messages and an input line. Otherwise it
-//! sends each line of stdin as a message and prints incoming messages.
+//! On a terminal it runs a full-screen UI with recent messages and an input line. Otherwise it runs
+//! in line mode: it sends each line of stdin as a message and prints incoming messages.
 //!
 //! The UI and the conversation list are built on [`Messenger`], like any application, so they work
-//! offline. Line mode reads the [`Inbox`] directly, because a script must get every message, and a
-//! message must be confirmed only after it has been printed.
+//! offline. Line mode reads the [`Inbox`] directly, for two reasons: a script must get every
+//! message, and a message's delivery must be confirmed to the cluster only after the message has
+//! been printed.
 
 mod actions;
 mod editor;
@@ -117,8 +118,8 @@ fn recipient_name(to: &SendTarget) -> String {
 /// Opens this device's local store.
 ///
 /// If the store is from an earlier login of the same user, the new login takes it over, with its
-/// history and verifications. If it is from a different user, it is emptied, unless it has unsent
-/// or decrypted messages.
+/// history and its verified contacts. If the store is from a different user, it is emptied, unless
+/// it has unsent or decrypted messages.
 fn open_store(file: &Path, owner: &StoreOwner) -> Result<SqliteStore, Failure> {
     let failed = |error: StoreError| store_failure(file, &error);
     // Create the file first, because SQLite would make it world-readable.

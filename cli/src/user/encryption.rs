@@ -50,7 +50,8 @@ pub(crate) fn backup_failure(error: KeyBackupError) -> Failure {
     }
 }
 
-/// Returns what to show in front of a text, given whether an unapproved device wrote it.
+/// Returns the warning prefix for a message from an unapproved device, or an empty string if
+/// `is_unapproved` is false.
 pub(crate) fn unapproved_mark(is_unapproved: bool) -> &'static str {
     if is_unapproved { UNAPPROVED_MARK } else { "" }
 }

@@ -18,8 +18,8 @@ pub(crate) async fn run(args: LogoutArgs) -> CommandResult {
     // delivery.
     drop(inbox);
     let work = async {
-        // Run the check even with --force, because it also uploads pending data and renews an
-        // expired access token.
+        // Run the check even with `--force`, for its side effects: it uploads pending data and
+        // renews an expired access token.
         let checked = check_nothing_is_lost(&client).await;
         if !args.force {
             checked?;
@@ -33,7 +33,8 @@ pub(crate) async fn run(args: LogoutArgs) -> CommandResult {
 }
 
 async fn check_nothing_is_lost(client: &Client) -> Result<(), Failure> {
-    // Ignore a failed upload. The check below then reports those messages as not backed up.
+    // Ignore a failed upload to the key backup. The check below then reports the messages that were
+    // not uploaded.
     let _ = client.flush_key_backup().await;
     let risk = client.sign_out_risk().await.map_err(|error| {
         let failure = backup_failure(error);

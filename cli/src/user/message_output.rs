@@ -138,8 +138,8 @@ fn format_change(change: &frames::Change, is_unapproved: bool, json: bool) -> Op
     Some(to_safe_json(&output))
 }
 
-/// Returns a change's kind, the seq of the affected message, and the new text. Returns `None` for a
-/// kind that this version does not know.
+/// Describes a change to a conversation, such as an edit. Returns its kind, the seq of the affected
+/// message, and the new text. Returns `None` for a kind that this version does not know.
 fn describe_change(change: &frames::Change) -> Option<(&'static str, Option<u64>, Option<String>)> {
     use frames::change_kind::Kind;
     Some(match change.kind.as_ref()?.kind.as_ref()? {

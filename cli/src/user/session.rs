@@ -28,8 +28,8 @@ pub(crate) fn connect(
 
 /// Runs `work`, saving the session's tokens whenever they are refreshed, and then stops the client.
 ///
-/// Other commands read the same saved tokens. If one of them used an old refresh token again, the
-/// session would end.
+/// The tokens are saved at once because other commands read the same session file. If one of those
+/// commands reused an old refresh token, the session would end.
 pub(crate) async fn run_saving_tokens(
     client: &Client,
     profile: &ClientProfile,

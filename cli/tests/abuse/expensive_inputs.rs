@@ -1,8 +1,11 @@
-//! Sends every route and frame its most expensive legal input, and checks that the right caller is
-//! charged and that the response is bounded. A route or frame without an input here fails the test.
+//! Sends the most expensive legal input to every route, and in every kind of frame. A route or
+//! frame without an input here fails the test.
 //!
-//! The inputs are the largest group, texts that JSON makes six times as long, the largest page sizes,
-//! and bodies that are padded to their limit.
+//! For each input, the test checks that the cost is charged to the right caller, and that the
+//! response is bounded.
+//!
+//! The inputs are the largest group, texts that become six times as long when escaped in JSON, the
+//! largest page sizes, and bodies that are padded to their limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +32,7 @@ const UNPAGED: [&str; 3] =
     ["GET /v1/admin/users/{user}/export", "GET /openapi.json", "GET /v1/messages/{id}"];
 /// The event feed has larger pages, because one reader must keep up with the whole cluster.
 const FEED_PAGE_BYTES_MAX: usize = 4 << 20;
-/// This many texts of the largest size take twice [`RESPONSE_BYTES_MAX`] in JSON.
+/// The number of largest-size texts that together take twice [`RESPONSE_BYTES_MAX`] in JSON.
 const LARGE_ITEMS: usize = 6;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -306,7 +309,8 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
         let edit = json!({ "messageText": largest_text().replace('\u{1}', "\u{2}") });
         inputs.send(User, "PATCH /v1/messages/{id}", edit).await;
 
-        // A direct conversation with a large last message, for the list and for a report.
+        // Create a direct conversation whose last message is large. The conversation list shows
+        // that message, and the report below copies it.
         message["groupId"] = Value::Null;
         message["receiverId"] = json!("mallory");
         message["mentions"] = json!([]);
@@ -566,8 +570,8 @@ async fn imported_group_routes(inputs: &mut Inputs<'_>) {
     inputs.set("group", before);
 }
 
-/// Only an operator can start work in the cluster through these routes, so the test asks for dry
-/// runs, and does not measure that work.
+/// Calls the operator's routes. Some of them start work in the cluster, but only an operator can do
+/// that. The test therefore asks for dry runs, and does not measure that work.
 async fn operator_routes(inputs: &mut Inputs<'_>) {
     for (parameter, value) in [("node", "1"), ("group", "1"), ("name", "eve"), ("letter", "none")] {
         inputs.set(parameter, value);

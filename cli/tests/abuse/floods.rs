@@ -48,8 +48,8 @@ impl<'a> Bystander<'a> {
         }
     }
 
-    /// Chats while `attack` runs, and once more after it has finished but before its result is
-    /// dropped.
+    /// Lets the bystander chat while `attack` runs. The bystander chats once more after `attack`
+    /// has finished, while the attack's result is still alive.
     async fn beside<T>(&mut self, attack: impl Future<Output = T>) -> T {
         let chatting = async {
             loop {
@@ -221,7 +221,7 @@ async fn connect_http_2(node: SocketAddr) -> h2::client::SendRequest<Bytes> {
     client
 }
 
-/// Requests without a credential that declare a large body, and send only `sent` of it.
+/// Requests that carry no credential and declare a large body, but send only the first bytes of it.
 struct UnfinishedPosts {
     responses: FuturesUnordered<ResponseFuture>,
     _bodies: Vec<h2::SendStream<Bytes>>,

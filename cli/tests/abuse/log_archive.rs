@@ -1,5 +1,5 @@
-//! Tests what commands that have no effect, such as refused or repeated sends, leave in the log
-//! archive.
+//! Tests what the log archive stores for commands that have no effect, such as refused or repeated
+//! sends.
 
 use std::path::Path;
 

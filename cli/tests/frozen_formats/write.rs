@@ -1,4 +1,5 @@
-//! Writes the contents of an archive: uses every feature that stores something, on one node.
+//! Writes the data for a frozen-format archive, by using every feature that stores something on one
+//! node.
 
 use std::fs;
 
@@ -263,8 +264,11 @@ impl Writer {
         assert!(found.contains(LAST_SECRET), "{found}");
     }
 
-    /// Waits until the deleted user, the ended device and the withdrawn file are cleaned up, the
-    /// push is given up, and a message has expired.
+    /// Waits for three kinds of background work:
+    ///
+    /// - The deleted user, the signed-out device and the withdrawn file are cleaned up.
+    /// - The node gives up on the failing push notification.
+    /// - A message expires.
     fn wait_for_background_work(&self) {
         let history = resolve("GET /v1/conversations/brief/messages");
         eventually("the message has expired", || {

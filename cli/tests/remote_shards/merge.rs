@@ -23,7 +23,8 @@ pub(super) async fn lose_a_shard_and_merge(
 ) {
     let lost_voters =
         |shard: &ShardInfo| shard.voters.iter().filter(|id| lost.voters.contains(id)).count();
-    // If two of a shard's voters survive, at least one of them has every acknowledged write.
+    // Pick a shard that loses at most one voter. At least one of its two surviving voters then has
+    // every acknowledged write.
     let kept = shards.iter().find(|shard| lost_voters(shard) <= 1).expect("such a shard exists");
     let [dan, old, gone] = ["dan", "old", "gone"].map(|prefix| name_in(lost, prefix));
     let [eve, current, late] = ["eve", "current", "late"].map(|prefix| name_in(kept, prefix));
@@ -56,7 +57,7 @@ pub(super) async fn lose_a_shard_and_merge(
     let sections = format!("plain = \"{}\"\n[storage]\nsegment_bytes = 2097152\n", api.address);
     let mut node = TestNode::with_defaults(home, NODES + 1, &sections);
     // Name the backup explicitly, so that the log archive is not used. By now the archive may
-    // contain the writes that were made after the backup.
+    // contain the writes that were made after the backup, and the test expects those to be lost.
     let source = ["merge", "--from", backup.dir.as_str(), "--backup", backup.id.as_str()];
     let target = ["--config", node.config_path(), "--cluster", "merged"];
     let merged = recover(home, &[&source[..], &target].concat(), "--survivor", &survivors);
@@ -96,7 +97,8 @@ struct Backup {
     id: String,
 }
 
-/// Takes a backup on node 1. That node does not hold the shard that will be lost, so it survives.
+/// Takes a backup on node 1. Node 1 does not hold the shard that will be lost, so the node and its
+/// backup survive.
 fn take_backup(cluster: &TestCluster<'_>) -> Backup {
     let mut output = Value::Null;
     eventually("a backup completes", || {

@@ -1,5 +1,5 @@
-//! Redacts possible secrets from text and configuration files. It errs on the side of removing too
-//! much, since the reader of a bundle can ask for more.
+//! Redacts possible secrets from the text and configuration files in a debug bundle. It errs on the
+//! side of removing too much, because whoever reads the bundle can ask for what is missing.
 
 const REDACTED: &str = "[redacted]";
 /// Values are always redacted if their TOML key contains one of these.

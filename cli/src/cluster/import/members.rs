@@ -1,10 +1,10 @@
-//! Updates the members of groups that already exist to match the file, so that a newer export can
-//! be imported after a trial import.
+//! Updates the members of groups that already exist to match the imported file, so that a newer
+//! export can be imported after a trial import.
 //!
 //! For such a group, the file's own `members` lines are not sent. The difference between the file
 //! and the cluster is sent instead. A removal is sent with the group's first line, so that the
-//! removed user never sees the new messages. An addition is sent with the line that names the user,
-//! because the user's account may not exist before that line.
+//! removed user never sees the newly imported messages. An addition is sent with the line that
+//! names the user, because the user's account may not exist before that line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead};
@@ -43,8 +43,8 @@ struct Line {
 }
 
 impl Line {
-    /// Parses a line. Also rejects the `members` lines that the cluster would reject, because not
-    /// all of these lines are sent to the cluster.
+    /// Parses a line, and rejects a `members` line that the cluster would reject. The check is
+    /// needed here because some `members` lines are never sent to the cluster.
     fn parse(text: &[u8]) -> Result<Self, String> {
         let line = proto::json::parse(text).and_then(Self::deserialize);
         let line = line.map_err(|error| error.to_string())?;
@@ -172,8 +172,8 @@ impl MemberChanges {
                 changes.add_group(&id, group, stored);
             }
         }
-        // Do not remove anyone if a line could not be read, because that line may list the members
-        // who appear to be gone.
+        // If a line could not be read, fail instead of removing anyone. The users who appear to
+        // have left may be listed in that line.
         if let Some(error) = file.error
             && changes.by_line.values().any(|it| !it.remove.is_empty())
         {
@@ -192,7 +192,9 @@ impl MemberChanges {
     }
 
     fn add_group(&mut self, id: &GroupId, group: FileGroup, stored: BTreeSet<UserId>) {
-        // Without a `group` line, the file contains only changes to the members, not the full list.
+        // A `group` line lists all members, so anyone who is missing from the file has left.
+        // Without a `group` line, the file contains only changes to the members, so only explicit
+        // removals count.
         let lists_all = group.listed.is_some();
         let has_left = |user: &&UserId| {
             !group.members.contains_key(*user) && (lists_all || group.removed.contains(*user))

@@ -47,8 +47,8 @@ impl AffectedNodes {
         let is_everywhere = self.nodes.len() >= node_count;
         let (subject, stops_clients) = match (certificate.kind, certificate.managed) {
             (CertificateKind::Ca, true) => ("the cluster's CA certificate".to_owned(), true),
-            // The operator's CA file may still contain an old CA that no longer signs anything, so
-            // its expiry need not stop clients.
+            // The operator's CA file may still contain an old CA that no longer signs anything. An
+            // expired CA in that file therefore does not necessarily lock clients out.
             (CertificateKind::Ca, false) => (format!("a CA certificate of {nodes}"), false),
             (CertificateKind::Public, _) => ("the public certificate".to_owned(), true),
             (kind @ (CertificateKind::Client | CertificateKind::Peer), _) => {

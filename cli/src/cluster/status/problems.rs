@@ -164,10 +164,12 @@ impl ClusterStatus {
     /// Finds the nodes that respond to the CLI, but from which other responding nodes receive
     /// nothing.
     ///
-    /// A fully isolated node reports all others as unreachable. Its reports are ignored for nodes
-    /// that still reach a peer, so that they are not blamed for its isolation. A lack of traffic
-    /// between version 0.1 and a later version is reported by [`Self::incompatible_versions`]
-    /// instead.
+    /// A fully isolated node reports all other nodes as unreachable. Its report about a node that
+    /// still reaches some peer is ignored, so that the healthy node is not blamed for the
+    /// partition.
+    ///
+    /// A lack of traffic between version 0.1 and a later version is reported by
+    /// [`Self::incompatible_versions`] instead.
     fn partitions(&self) -> impl Iterator<Item = HealthProblem> {
         let reaches_any =
             |node: &NodeStatus| node.nodes.iter().any(|other| other.id != node.node && other.alive);

@@ -19,8 +19,10 @@ pub(super) struct ClusterSample {
 }
 
 impl ClusterSample {
-    /// Builds a sample from the nodes' replies. `combine` merges them into one status; the caller
-    /// picks it according to whether they came from operations ports or from the whole cluster.
+    /// Builds a sample from the nodes' replies.
+    ///
+    /// `combine` merges the replies into one status. The caller passes a different function
+    /// depending on whether the replies came from operations ports or from the whole cluster.
     pub(super) fn new(
         at: Instant,
         nodes: Vec<StatusWithMetrics>,

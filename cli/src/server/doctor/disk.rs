@@ -31,7 +31,8 @@ const FREE_SPACE_WARNING_DIVISOR: u64 = 10;
 /// The check warns if the open file limit is lower than this, because each connection needs a file
 /// descriptor.
 const OPEN_FILES_RECOMMENDED: u64 = 65_536;
-/// Descriptors that a node needs without any client, for its journal, tables and peers.
+/// The number of file descriptors that a node needs for its journal, tables and peers, before any
+/// client connects.
 const OPEN_FILES_MIN: u64 = 1024;
 
 /// Checks the open file limit of the node if it is running, and otherwise that of this process.

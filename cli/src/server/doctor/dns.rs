@@ -95,7 +95,8 @@ fn peer_names(mut peers: BTreeMap<u64, SavedPeer>, running: Option<&NodeStatus>)
 }
 
 impl HostName {
-    /// Returns `None` unless `address` has a host name and a port.
+    /// Parses `address` as `host:port`. Returns `None` if it has no port, or has an IP address
+    /// instead of a host name.
     fn parse(origin: String, address: &str, expected: Expected) -> Option<HostName> {
         if address.parse::<SocketAddr>().is_ok() {
             return None;
@@ -147,8 +148,8 @@ impl HostName {
         };
         let finding = format!("{subject} does not resolve: {reason}");
         match self.expected {
-            // This is only a warning, because clients may use different name servers from this
-            // machine.
+            // This is only a warning, because the name may still resolve for clients. They may not
+            // use the same name servers as this machine.
             Expected::Anywhere => CheckResult::warning(NAME, finding, LOOKUP_FIX),
             Expected::OtherNode(Some(reached)) => {
                 let finding = format!("{finding}; this node dials {reached} meanwhile");

@@ -32,19 +32,21 @@ use crate::user::encryption;
 use crate::user::session::check_running;
 use crate::user::verification::{self, VerificationSummary};
 
-/// How many messages a timeline holds.
+/// How many messages are loaded at once in the open conversation's timeline.
 ///
-/// When the user scrolls back, the displayed page ends in the middle of the timeline, so only half
-/// of these messages can fill the screen. That half is still more than the number of rows of any
-/// screen.
+/// When the user scrolls back, the displayed page ends in the middle of the loaded messages. Only
+/// the older half of them is then available to fill the screen, and that half is still more than
+/// the number of rows of any screen.
 const PAGE_SIZE: u32 = 200;
 /// How many conversations are loaded per request. This is about one screenful, so that the first
 /// screen appears quickly.
 const LIST_PAGE_SIZE: u32 = 40;
 /// Concurrent commands that run in the background.
 const REQUESTS_MAX: usize = 16;
-/// Maximum number of users whose presence is watched. This is half of what a node allows, because
-/// the previous conversation's users are still watched for a moment after switching.
+/// Maximum number of users whose presence is watched.
+///
+/// This is half of what a node allows. Right after a switch to another conversation, the users of
+/// both conversations are watched for a moment.
 const WATCHED_MAX: usize = 250;
 /// Shown while a command runs in the background.
 const WORKING_NOTICE: &str = "working…";
@@ -74,8 +76,9 @@ enum Response {
     Group(Box<GroupDetails>),
     /// The output of a command.
     Notice(Vec<String>),
-    /// There is nothing to display, because the result appears in one of the client's views. If the
-    /// work has failed, the view reports that and retries.
+    /// The request has no output of its own, because its result appears in one of the client's
+    /// views, such as the conversation list. If the request has failed, the view reports that and
+    /// retries.
     Nothing,
 }
 
@@ -102,8 +105,8 @@ struct ChatApp<'a> {
     others: LiveList,
     open: Option<OpenConversation>,
     requests: FuturesUnordered<LocalBoxFuture<'a, Response>>,
-    /// Set when `/encrypt` fails. Input that was typed ahead must be dropped, because it was meant
-    /// to be encrypted.
+    /// Set when `/encrypt` fails. Whatever the user has typed in the meantime must then be dropped,
+    /// because the user expected it to be sent encrypted.
     discard_typeahead: bool,
 }
 
@@ -269,8 +272,8 @@ impl<'a> ChatApp<'a> {
         *first = (*first).min(rows.summaries.len().saturating_sub(1));
         if rows.summaries.len() < *first + 2 * style::size().height {
             let lists = [&self.pinned, &self.others].into_iter();
-            // A reference count above 1 means that a request for more rows of this list is already
-            // in flight.
+            // Skip a list whose reference count is above 1. The other reference belongs to a
+            // request for more rows that is already in flight.
             for live in lists.filter(|it| it.status.has_more && Rc::strong_count(&it.list) == 1) {
                 let list = live.list.clone();
                 self.requests.push(Box::pin(async move {
@@ -338,7 +341,8 @@ impl<'a> ChatApp<'a> {
             let is_channel = group.kind == ConversationKind::Channel;
             chat_pane.members = group.members.into_iter().map(|member| member.user_id).collect();
             chat_pane.channel_size = is_channel.then_some(group.member_count as usize);
-            // Members of a channel cannot see each other's presence through the channel.
+            // Do not watch presence in a channel. Sharing a channel does not let members see each
+            // other's presence.
             if !is_channel {
                 self.watch_presence();
             }

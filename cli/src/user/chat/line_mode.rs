@@ -22,10 +22,11 @@ use super::input::{self, LineReader};
 use crate::user::message_output::print_event;
 use crate::user::{encryption, verification};
 
-/// Once the command has stopped reading input, it fails if no message is acknowledged for this
-/// long.
+/// How long to wait for the next acknowledgement once `synod chat` has stopped reading input. If no
+/// message is acknowledged for this long, it fails.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the first command waits for the messages that were sent while this device was away.
+/// How long the first slash command in the input waits for the messages that were sent while this
+/// device was offline.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reading pauses at this many unacknowledged messages, just below the outbox's capacity.
 const IN_FLIGHT_MAX: usize = 4000;
@@ -140,8 +141,8 @@ async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> Command
 /// Prints incoming messages until the client has caught up. Warns and returns after
 /// [`BACKLOG_TIMEOUT`].
 ///
-/// This must precede the first command, because commands read the local store, and an encrypted
-/// message is decrypted only when it is delivered.
+/// This must run before the first slash command. Commands read the local store, which has the text
+/// of an encrypted message only once the message has been delivered and decrypted.
 async fn receive_backlog(inbox: &mut Inbox, conversation: ConversationId) -> Result<(), Failure> {
     let receive = async {
         loop {
@@ -193,7 +194,8 @@ async fn run_command(
     Ok(())
 }
 
-/// Waits until the earlier lines are acknowledged, so that a command finds the last message.
+/// Waits until the messages from earlier input lines are acknowledged, so that a slash command that
+/// acts on the last message finds the right one.
 async fn wait_for_outbox(client: &Client) -> Result<(), Failure> {
     let deadline = Instant::now() + ACK_TIMEOUT;
     while !client.pending_sends().await.map_err(|error| request_failure(&error))?.is_empty() {

@@ -45,8 +45,8 @@ pub(super) struct RawTerminal {
 
 impl RawTerminal {
     pub(super) fn enter() -> io::Result<RawTerminal> {
-        // A panic message is printed before destructors run, so restore the terminal first to keep
-        // it visible.
+        // Restore the terminal in a panic hook, so that the panic message stays visible. The
+        // destructor would be too late, because the message is printed before destructors run.
         let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             restore();

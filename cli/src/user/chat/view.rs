@@ -67,7 +67,8 @@ pub(super) struct ChatPane {
     /// Online state and last-seen time of the members whose presence is visible.
     pub(super) presence: BTreeMap<String, (bool, Option<Timestamp>)>,
     pub(super) entries: Vec<TranscriptEntry>,
-    /// A stack with the exclusive upper seq bound of each page that the user has scrolled back to.
+    /// The pages that the user has scrolled back to, with the displayed page last. Each page is
+    /// identified by the seq before which it ends.
     pub(super) page_stack: Vec<Seq>,
     /// The conversation is end-to-end encrypted.
     pub(super) is_encrypted: bool,
