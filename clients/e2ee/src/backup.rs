@@ -1,5 +1,8 @@
 //! The cryptography of the key backup: its keys, and the ids and contents of its entries.
 //!
+//! A key backup stores a user's decrypted messages, identity key and verified contacts in the
+//! cluster. Each item is encrypted on the device and stored as an *entry*.
+//!
 //! The driver (the client that uses this crate) decides when to upload and download. The formats
 //! are in `docs/reference/end-to-end-encryption.md`, "Key backup".
 
@@ -97,11 +100,12 @@ pub fn decrypt_message(
     Some((parse_message_entry_id(&entry.id)?, content))
 }
 
-/// Returns the name of a marker secret, which records that a message was restored from the backup.
+/// Returns the name of a marker that records that a message was restored from the backup.
 ///
-/// The driver stores this secret, with an empty value, among the conversation's secrets, in the
-/// same transaction as the message. Without the marker, a node could later deliver the message's
-/// ciphertext again, and the device would show it as a new message.
+/// The driver stores the marker among the conversation's secrets, under this name and with an empty
+/// value. It does so in the same transaction in which it stores the message. Without the marker, a
+/// node could later deliver the message's ciphertext again, and the device would show it as a new
+/// message.
 pub fn shown_name(content: &BackedUpMessage) -> Vec<u8> {
     let text = content.body.as_ref().map_or("", |body| &body.text);
     incoming::restored_name(&content.sender, &content.message_id, text)
@@ -128,11 +132,11 @@ pub fn decrypt_contact(key: &BackupKey, user: &UserId, entry: &Entry) -> Option<
 
 /// Returns the user that an entry is about.
 ///
-/// The user id is normally the part of the entry's id after `prefix`. A user id that is too long
-/// for that is stored in the entry's content, and passed here as `long_id`.
+/// The user id is normally the part of the entry's id after `prefix`. A user id that does not fit
+/// in an entry id is stored in the entry's content instead, and passed here as `long_id`.
 ///
-/// The entry's id must start with `prefix` in both cases. Otherwise a node could return an entry of
-/// another kind, whose fields would be misread.
+/// The entry's id must start with `prefix` in both cases. Without that check, a node could return
+/// an entry of another kind, whose fields would be misread.
 fn entry_owner(entry: &Entry, prefix: &str, long_id: &str) -> Option<UserId> {
     let name = entry.id.strip_prefix(prefix)?;
     UserId::parse(if long_id.is_empty() { name } else { long_id }).ok()

@@ -110,8 +110,8 @@ impl OwnIdentity {
 /// and then with a key derived from the code.
 ///
 /// The code proves to each device that the other one belongs to the user. The private key keeps the
-/// identity secret. The code alone could not do that: it is read aloud or shown on a screen, and a
-/// node could store the grant and decrypt it once it learns the code.
+/// identity secret. The code alone could not keep it secret, because the code is read aloud or
+/// shown on a screen. A node could store the grant, and decrypt it later if it learns the code.
 ///
 /// Both secrets are replaced once they have been used.
 pub(crate) struct ApprovalSecrets {
@@ -229,8 +229,8 @@ impl PublishedDevice {
 pub struct DeviceList {
     pub(crate) user: UserId,
     pub(crate) devices: Vec<PublishedDevice>,
-    /// When the key backup was checked and found to contain no identity of the user, as Unix time
-    /// in milliseconds. `None` if the backup has one, or was not checked.
+    /// The time at which the key backup was found to contain no identity of the user, as Unix time
+    /// in milliseconds. `None` if the backup contains an identity, or was not checked.
     pub no_backup_at: Option<u64>,
 }
 

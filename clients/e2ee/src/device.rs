@@ -32,8 +32,8 @@ const PACKAGE_RENEWAL_MARGIN_SECONDS: u64 = 54 * DAY_SECONDS;
 /// clock, and has no option to skip that. So our packages have a `Lifetime` from 1970 until a
 /// century after they expire (decision 102).
 const LIFETIME_EXCESS_SECONDS: u64 = 36_500 * DAY_SECONDS;
-/// Key packages whose private keys are retained: the current one, and two older ones that other
-/// devices may already have fetched.
+/// The number of key packages whose private keys are retained: the current package, and two older
+/// ones that other devices may already have fetched.
 pub(crate) const PACKAGES_RETAINED: usize = 3;
 /// The type number of the key package extension that holds a `CrossSigning`. It is in the range
 /// that MLS reserves for private use.
@@ -142,8 +142,8 @@ impl LocalDevice {
         self.packages.last().map(Vec::as_slice)
     }
 
-    /// Sets the content of the cross-signing extension for key packages. If the current package has
-    /// different content, it is replaced.
+    /// Sets the content of the cross-signing extension for key packages. If the current key package
+    /// has different content, a new key package replaces it.
     pub(crate) fn set_cross_signing(&mut self, content: Vec<u8>) -> Result<(), KeysError> {
         self.cross_signing = content;
         match self.key_package().map(cross_signing_extension) {
@@ -245,8 +245,9 @@ fn expires_at(package: &KeyPackage) -> u64 {
 
 /// Returns the content of a key package's cross-signing extension, without validating the package.
 ///
-/// OpenMLS does not show the extensions of an expired package, so this skips the fields before them
-/// (RFC 9420, 7.2 and 10).
+/// OpenMLS does not give access to the extensions of an expired package. This function therefore
+/// finds the extensions in the encoded package itself, by skipping the fields before them (RFC
+/// 9420, 7.2 and 10).
 pub(crate) fn cross_signing_extension(package: &[u8]) -> Option<Vec<u8>> {
     fn skip(bytes: &[u8], fixed_bytes: usize, vectors: usize) -> Option<&[u8]> {
         let mut rest = bytes.get(fixed_bytes..)?;
@@ -284,8 +285,8 @@ pub(crate) fn parse_key_package(
     Ok(package)
 }
 
-/// Returns the identity and signature key in a key package without validating it, since an expired
-/// package still shows who owns the device.
+/// Returns the device identity and the signature key that a key package claims, without validating
+/// the package. An expired package would fail validation, but still shows who owns the device.
 pub(crate) fn claimed_identity(package: &[u8]) -> Option<(DeviceIdentity, Vec<u8>)> {
     let message = limits::parse_message(package, MessageKind::KeyPackage).ok()?;
     let MlsMessageBodyIn::KeyPackage(package) = message.extract() else { return None };

@@ -41,11 +41,11 @@ pub enum IdentityError {
     /// No other device of the user has this code.
     #[error("none of your other devices has this approval code: check it for typing errors")]
     WrongCode,
-    /// The device with this code runs version 0.2, and is not approved because that would be
-    /// unsafe.
+    /// The device with this approval code runs version 0.2. It was not approved, because that would
+    /// be unsafe.
     ///
-    /// Version 0.2 supports only an older way to transfer the identity, which anyone who learns the
-    /// code could decrypt at any later time.
+    /// Version 0.2 supports only an older way to transfer the identity key. Anyone who learns the
+    /// code, even much later, could decrypt such a transfer.
     #[error("the device with this code is out of date: update it, and enter its new code")]
     OutdatedDevice,
     /// The contact has no approved device, for example because all of their devices run version

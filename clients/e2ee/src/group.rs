@@ -76,8 +76,8 @@ pub(crate) enum CommitOutcome {
 
 pub(crate) struct OpenMlsGroup {
     mls: MlsGroup,
-    /// The conversation's epoch in which this group was created; 0 unless the group was created by
-    /// a reset.
+    /// The epoch of the conversation in which this MLS group was created. It is 0 for the
+    /// conversation's first group, and higher for a group that replaced an earlier one (a reset).
     base: u64,
 }
 
@@ -139,8 +139,8 @@ impl OpenMlsGroup {
             other => other.map_err(KeysError::invalid_input)?,
         };
         limits::check_welcome_info(joining.processed_welcome().unverified_group_info())?;
-        // Skip the lifetime check, because the leaves of long-time members are older than the
-        // lifetime of a key package.
+        // Skip the check of the leaves' lifetimes. A long-time member's leaf can be older than the
+        // lifetime of a key package, and would fail that check.
         let joining =
             joining.skip_lifetime_validation().build().map_err(KeysError::invalid_input)?;
         let mls = joining.into_group(provider).map_err(KeysError::invalid_input)?;
@@ -295,7 +295,8 @@ impl OpenMlsGroup {
         }
     }
 
-    /// Stores the leaves' signature keys for the epoch that is about to end.
+    /// Stores the leaves' signature keys for the epoch that is about to end, so that the sender of
+    /// a late message from that epoch can still be identified.
     ///
     /// For a message from a past epoch, OpenMLS reports only the sender's credential. That is not
     /// enough to identify the sender, because any leaf can claim any credential.
@@ -355,11 +356,11 @@ impl OpenMlsGroup {
         self.base
     }
 
-    /// Checks that `group_info` describes exactly this state and is signed by a member, so that a
-    /// device which joins with it arrives in this group.
+    /// Checks that `group_info` describes exactly this group's current state and is signed by a
+    /// member. A device that joins with such a `group_info` ends up in this same group.
     ///
     /// # Errors
-    /// [`KeysError::InvalidInput`] if it does not.
+    /// [`KeysError::InvalidInput`] if the check fails.
     pub(crate) fn verify_group_info(
         &self,
         key_store: &KeyStore,

@@ -11,10 +11,10 @@ use crate::group_state::MlsGroupState;
 /// How many conversations stay in memory, besides those with work in progress.
 const IDLE_GROUPS_MAX: usize = 32;
 
-/// The first byte in the name of each marker secret, which records that one message has been shown
-/// to the user.
+/// The first byte in the name of each marker. A marker is a stored secret that records that one
+/// message has been shown to the user.
 ///
-/// A conversation has one such secret for each message, so they are looked up one by one and never
+/// A conversation has one marker for each message, so markers are looked up one by one and never
 /// loaded together. The names of all other secrets sort before them.
 pub const SHOWN_PREFIX: u8 = 0xff;
 
@@ -33,11 +33,12 @@ pub trait SecretSource: Send {
     /// Any error. The next `take_changes` then fails, and the keyring must be dropped.
     fn load(&self, conversation: ConversationId) -> Result<Vec<Secret>, KeysError>;
 
-    /// Returns whether the conversation has a secret of this name. The keyring asks this to find out
-    /// whether a message has been shown before.
+    /// Returns whether the conversation has a secret of this name. The keyring asks this to find
+    /// out whether a message has been shown before.
     ///
-    /// A driver that cannot read synchronously may return false. It must then look up the names of
-    /// each decrypted message itself, and hide the message if one of them is stored.
+    /// A driver that cannot read its store synchronously may return false. It must then do the
+    /// check itself: for each decrypted message, it looks up the names of the message's markers,
+    /// and hides the message if one of them is stored.
     ///
     /// # Errors
     /// As for [`SecretSource::load`].

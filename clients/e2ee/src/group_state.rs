@@ -1,9 +1,10 @@
 //! Per-conversation MLS state of this device: creating and joining the group, committing, applying
 //! other members' commits, and encrypting and decrypting messages.
 //!
-//! The conversation's log orders all handshakes. The cluster accepts the first handshake of each
-//! epoch and refuses the others, so a commit of this device stays pending until it is known to have
-//! been accepted or refused.
+//! A *handshake* is the message that carries an MLS commit and starts a new epoch. The
+//! conversation's log orders all handshakes. The cluster accepts the first handshake of each epoch
+//! and refuses the others. A commit of this device therefore stays pending until the device knows
+//! whether it was accepted or refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,8 +89,9 @@ impl MlsGroupState {
             metadata,
         };
         if state.metadata.pending_handshake.as_ref().is_some_and(|pending| pending.superseded) {
-            // The device does not resend a superseded handshake after a restart, so the cluster
-            // will never respond to it. Forget the handshake instead of waiting.
+            // Another device's handshake has superseded this one. The device does not resend it
+            // after a restart, so the cluster will never respond to it. Forget the handshake
+            // instead of waiting.
             state.metadata.pending_handshake = None;
         }
         if state.group.as_ref().is_some_and(OpenMlsGroup::is_too_wide) {
@@ -122,8 +124,8 @@ impl MlsGroupState {
         }
     }
 
-    /// Records the keys of the current tree. Other devices that were not in the previous tree are
-    /// queued to be announced as new.
+    /// Records the signature keys in the current MLS tree. Any other device that was not in the
+    /// previous tree is queued, so that it is later announced to the user as a new device.
     fn record_tree(&mut self) {
         let devices = self.devices();
         if devices.is_empty() {
@@ -158,9 +160,12 @@ impl MlsGroupState {
 
     /// Discards all MLS state because the conversation's history was rewritten.
     ///
-    /// Any node can claim that there was a rewrite, so this must not weaken the conversation's
-    /// security. If the conversation was encrypted, encryption counts as requested from now on, and
-    /// plaintext after its first handshake stays hidden. New devices are still announced.
+    /// Any node can claim that there was a rewrite, so this function must not weaken the
+    /// conversation's security. It keeps these protections:
+    ///
+    /// - If the conversation was encrypted, encryption counts as requested from now on.
+    /// - Plaintext after the conversation's first handshake stays hidden.
+    /// - New devices are still announced.
     pub(crate) fn discard_history(&mut self) {
         self.delete_group();
         self.drop_retired(u64::MAX);
@@ -268,8 +273,10 @@ impl MlsGroupState {
         self.metadata.recipient()
     }
 
-    /// Replaces the member list, and the published signature keys of the users for which
-    /// `was_requested` is true. Forgets the keys of former members.
+    /// Replaces the member list with `members`.
+    ///
+    /// For each user for whom `was_requested` is true, also replaces the stored signature keys of
+    /// their devices with those in `published`. Forgets the keys of former members.
     pub(crate) fn update_roster(
         &mut self,
         members: &BTreeSet<UserId>,
@@ -363,7 +370,8 @@ impl MlsGroupState {
                 .is_some_and(|known| known == key)
     }
 
-    /// Returns the users named by leaves that do not match a known published key package.
+    /// Returns the users who have an unverified leaf in the MLS tree. A leaf is unverified if its
+    /// key does not match a key package that its device is known to have published.
     pub(crate) fn unverified_users(&self, device: &LocalDevice) -> BTreeSet<UserId> {
         let devices = self.devices().into_iter();
         let unverified =
@@ -426,8 +434,8 @@ impl MlsGroupState {
         pending.filter(|pending| !pending.superseded).map(|pending| pending.epoch)
     }
 
-    /// Whether `entry`, which another device sent in `epoch`, proves that the cluster accepted this
-    /// device's pending handshake.
+    /// Returns whether `entry` proves that the cluster accepted this device's pending handshake.
+    /// `entry` is a commit or a message that another device sent in `epoch`.
     ///
     /// The entry is proof if it is valid under the keys that the pending handshake creates.
     ///
@@ -502,7 +510,8 @@ impl MlsGroupState {
         let mut group = OpenMlsGroup::create(&self.key_store, device, self.id, epoch)?;
         let commit = group.prepare_commit(&self.key_store, device, Vec::new(), others);
         let mut commit = commit.inspect_err(|_| self.delete_group())?;
-        // No other device can process this commit: they all join through the Welcome.
+        // Leave the commit out of the handshake. The group is new, so no other device could process
+        // it. They all join through the Welcome.
         commit.commit.clear();
         self.group = Some(group);
         self.queue_handshake(HandshakeKind::Create, epoch, commit)
@@ -584,8 +593,9 @@ impl MlsGroupState {
         let group = self.group.as_mut().expect("a member device has a group");
         let epoch = group.epoch();
         match group.prepare_commit(&self.key_store, device, removals, additions) {
-            // The commit failed, so a key in the tree may be unusable. A device finds that out only
-            // when it tries to encrypt to the key.
+            // The commit failed, possibly because a key in the tree is unusable. A device notices
+            // such a key only when it tries to encrypt to it. Leave the group, and mark it as
+            // needing a reset.
             Err(KeysError::Failed(_)) => {
                 self.retire();
                 self.metadata.reset_in = Some(epoch);
@@ -673,7 +683,8 @@ impl MlsGroupState {
         self.delete_group();
     }
 
-    /// Leaves the group if it has not reached `epoch`, so that the device joins again.
+    /// Leaves the MLS group if this device's copy has not reached `epoch`, so that the device joins
+    /// again.
     pub(crate) fn leave_if_before(&mut self, epoch: u64) {
         let is_behind = self.group.as_ref().is_some_and(|group| group.epoch() < epoch);
         if is_behind && !self.has_pending_handshake() {
@@ -714,12 +725,16 @@ impl MlsGroupState {
         self.metadata.encrypted_from = earliest;
     }
 
-    /// Abandons the pending handshake, after another device's handshake of `epoch` has arrived.
+    /// Abandons this device's pending handshake, after another device's handshake of `epoch` has
+    /// arrived.
     ///
-    /// If the pending handshake is also of `epoch`, the cluster has accepted the other one in its
-    /// place. If the pending handshake is of an earlier epoch, the other handshake has failed to
-    /// prove that the pending one was accepted. This device then cannot follow the group, whether
-    /// or not its handshake was accepted.
+    /// There are two cases:
+    ///
+    /// - The pending handshake is also of `epoch`. The cluster has then accepted the other
+    ///   handshake in its place.
+    /// - The pending handshake is of an earlier epoch, and the other handshake has failed to prove
+    ///   that it was accepted. This device then cannot follow the group, whether or not its own
+    ///   handshake was accepted.
     fn supersede_pending_handshake(&mut self, epoch: u64) -> Result<(), KeysError> {
         let pending = self.metadata.pending_handshake.as_mut();
         let Some(pending) = pending.filter(|it| !it.superseded && it.epoch <= epoch) else {
@@ -807,10 +822,11 @@ impl MlsGroupState {
         .map(drop)
     }
 
-    /// Replaces the newest key package, but only if the Welcome used it.
+    /// Replaces the device's newest key package, but only if the Welcome that the device just
+    /// joined with used that package.
     ///
-    /// If every Welcome caused a renewal, a few Welcomes could evict a package that other devices
-    /// still use.
+    /// The device keeps the private keys of only its last few packages. If every Welcome caused a
+    /// renewal, a few Welcomes could evict a package that other devices still use.
     fn renew_used_package(&self, device: &mut LocalDevice) -> Result<(), KeysError> {
         let provider = device.key_store.provider();
         let newest = device.key_package().and_then(|bytes| parse_key_package(provider, bytes).ok());
@@ -943,9 +959,11 @@ impl MlsGroupState {
         };
         if epoch > group.epoch() {
             // The message is from a later epoch, so this device has missed handshakes: they were
-            // skipped, or expired while it was offline. The device must then leave the group and
-            // join again. But if it has a commit pending, that commit may have been accepted and
-            // this message may be invalid, so wait for the response to the commit instead.
+            // skipped, or expired while it was offline. The device must leave the group and join
+            // again.
+            //
+            // The exception is a device with a pending commit. That commit may have been accepted
+            // and this message may be invalid, so wait for the response to the commit instead.
             if self.undecided_epoch().is_none() {
                 self.leave();
             }
@@ -986,8 +1004,10 @@ impl MlsGroupState {
     }
 }
 
-/// Returns the path of a cluster asset, or `None` for any other URI. The query and fragment are
-/// removed, because only the conversation's members may see them.
+/// Returns the path of a cluster asset, or `None` for any other URI.
+///
+/// The path is sent in plaintext. The query and fragment are removed from it, because only the
+/// conversation's members may see them.
 fn asset_path(uri: &str) -> Option<&str> {
     let path = uri.split(['?', '#']).next()?;
     AssetId::from_path(path)?.ok().map(|_| path)

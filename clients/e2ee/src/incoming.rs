@@ -1,4 +1,5 @@
-//! Decides what a device shows of the messages and changes that a node delivers.
+//! Decides what a device shows of the messages, and of the changes such as edits and reactions,
+//! that a node delivers.
 //!
 //! `docs/design/encryption.md` explains encryption and verification with an example.
 
@@ -20,7 +21,7 @@ pub enum Received {
     /// The message is plaintext, which is allowed at its position in the conversation.
     Plaintext,
     /// The message is plaintext, and its seq is before the start of encryption. However, a node has
-    /// since rewritten the conversation's history, so that seq is only a claim.
+    /// since rewritten the conversation's history, so the device cannot trust that seq.
     ///
     /// Keep the message as history, but do not present its content as new.
     RewrittenPlaintext,
@@ -54,9 +55,10 @@ impl Keyring {
         let decrypted = match (&sealed.content, sender) {
             (Some(Content::Handshake(handshake)), _) => {
                 if is_own {
-                    // The device's own handshake can be delivered before the response to sending
-                    // it, so treat the delivery as its acceptance. If that fails, the device joins
-                    // the group again.
+                    // This is the device's own handshake. It can be delivered before the cluster's
+                    // response to the send arrives, so treat the delivery as proof that it was
+                    // accepted. An error can be ignored, because the device then joins the group
+                    // again.
                     let _ = self.on_handshake_accepted(id, &message.message_id, message.seq);
                 }
                 let body = self.receive_handshake(now, id, message.seq, epoch, handshake);
@@ -90,8 +92,8 @@ impl Keyring {
         }
     }
 
-    /// Returns the group or the other user that `message` names, provided that the conversation id
-    /// `id` is derived from that recipient.
+    /// Returns the recipient for a reply to `message`: its group, or the other user of the direct
+    /// conversation. Returns `None` if the conversation id `id` is not derived from that recipient.
     fn reply_target(&self, id: ConversationId, message: &frames::Message) -> Option<SendTarget> {
         let own = self.device.identity();
         let to = if !message.group.is_empty() {
@@ -206,11 +208,11 @@ impl Keyring {
         self.encrypted_from(id).is_some_and(|from| seq >= from)
     }
 
-    /// Removes from a message any content that only a node can have written. Messages may be passed
-    /// in any order.
+    /// Removes plaintext content from a message that should have been encrypted. Only a node can
+    /// have written such content. Messages may be passed in any order.
     ///
-    /// Apply it to stored messages too: the device may have learnt since that encryption began
-    /// earlier than it knew when it stored them.
+    /// Call this for stored messages too. After the device stored a message, it may have learnt
+    /// that encryption began earlier than it thought.
     pub fn hide_unexpected_plaintext(&self, message: &mut frames::Message) {
         let Ok(id) = ConversationId::from_bytes(&message.conversation) else { return };
         if EncryptionStatus::of(message) != EncryptionStatus::Plaintext
@@ -267,9 +269,9 @@ impl Keyring {
         self.groups.get_mut(id).apply_membership_change(users, are_members, change);
         let own = self.device.identity().user.as_str();
         if are_members && users.iter().any(|user| user == own) {
-            // This device's own user was added. Any keys that the device has for the group, and any
-            // refusal that it got from the cluster, date from an earlier membership and may be out
-            // of date.
+            // This device's own user was added to the group. If the device has keys for the group,
+            // or gave up after a refusal from the cluster, that was during an earlier membership.
+            // So check the epoch again, and retry.
             self.check_epoch(id);
             if self.has_given_up(id) {
                 self.work(id).retry_now();
@@ -289,8 +291,8 @@ fn shown_name(sender: &DeviceIdentity, key: &[u8], message_id: &str) -> Vec<u8> 
 
 /// Like [`shown_name`], for a message from the key backup.
 ///
-/// The backup entry of the user's own message does not say which device sent it. The hash therefore
-/// includes the text, which distinguishes the messages of two devices that use the same message id.
+/// For the user's own messages, the backup does not say which device sent them. Two of the user's
+/// devices may use the same message id, so the hash includes the text to tell their messages apart.
 pub(crate) fn restored_name(user: &str, message_id: &str, text: &str) -> Vec<u8> {
     record_name(&[b"restored", user.as_bytes(), message_id.as_bytes(), text.as_bytes()])
 }

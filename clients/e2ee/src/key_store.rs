@@ -120,8 +120,10 @@ impl KeyStore {
         KeyStore::with_values(self.read(|values| values.iter().filter_map(entry).collect()))
     }
 
-    /// Copies in the OpenMLS values of `other`. Processing a Welcome needs the private keys of the
-    /// device's key packages.
+    /// Copies the OpenMLS values of `other` into this store.
+    ///
+    /// For example, a conversation's store needs the private keys of the device's key packages in
+    /// order to process a Welcome.
     pub(crate) fn import_mls_values(&mut self, other: &KeyStore) {
         self.write(|values| values.extend(other.mls_values()));
     }

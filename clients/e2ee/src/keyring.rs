@@ -1,7 +1,8 @@
 //! The [`Keyring`]: all MLS state of one device, and what it decides about outgoing messages.
 //!
 //! It tracks the MLS group of each conversation, and encrypts messages once it has the keys. The
-//! conversation's log orders the handshakes. The keyring's other methods are in `requests` (getting
+//! conversation's log orders the handshakes (the messages that change the keys). The client that
+//! uses the keyring is called the *driver*. The keyring's other methods are in `requests` (getting
 //! and changing keys), `incoming`, `verification` and `review`.
 //!
 //! `docs/design/encryption.md` explains encryption and verification with an example.
@@ -27,16 +28,20 @@ use crate::{
     DeviceIdentity, EncryptionRefusal, KeysError, Secret, SecretSource, TrustStore, outgoing,
 };
 
-/// Prefix of the device's entries that name a conversation with unfinished work. Only those
-/// conversations are loaded at startup.
+/// Prefix of the entries in the device's key store that mark a conversation as having unfinished
+/// work. Only those conversations are loaded at startup.
 const UNFINISHED_PREFIX: &str = "unfinished/";
-/// Name of the entry that holds the generation in which the device last started to check all its
-/// conversations for unfinished work. Each new sign-in starts a generation.
+/// Name of the key store entry that records when the device last started to check all its
+/// conversations for unfinished work.
+///
+/// The entry holds the device's generation at that time. The generation is a counter that grows
+/// with each new sign-in.
 const REVIEWED_GENERATION_ENTRY: &str = "reviewed-generation";
 /// Stored instead of a ciphertext for a message that was sent as plaintext.
 const PLAINTEXT_MARKER: &[u8] = b"";
 
-/// An update of one stored secret. It belongs to a conversation or, without one, to the device.
+/// An update of one stored secret. The secret belongs either to a conversation or to the device as
+/// a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecretChange {
     /// The conversation, or `None` for a secret of the device.
@@ -78,8 +83,8 @@ pub struct Keyring {
     pub(crate) trust: TrustStore,
     /// Whether the application has yet to learn of a change to `trust`.
     pub(crate) has_trust_changed: bool,
-    /// The users who have a new warning. The application is notified of the warning after the next
-    /// lookup of the user's key packages.
+    /// The users for whom there is a new security warning. The application is notified of the
+    /// warning after the next lookup of that user's key packages.
     pub(crate) newly_warned: BTreeSet<UserId>,
     pub(crate) lookups: LookupSchedule,
     /// Conversations that have had a message or handshake which has not been reported to `lookups`
@@ -111,9 +116,10 @@ impl Keyring {
     /// Restores the keyring from the device's stored secrets, which are those that belong to no
     /// conversation. If there are no such secrets, creates the keys of a new device.
     ///
-    /// The secrets must belong to the same user. If they belong to another of the user's devices,
-    /// as after a new sign-in, the identity, the verifications and the warnings are kept. The
-    /// device gets keys of its own, and joins the MLS groups again.
+    /// The secrets must belong to the same user as this device. They may come from another device
+    /// of that user, as after a new sign-in. In that case, the user's identity key, verified
+    /// contacts and warnings are kept, but this device gets keys of its own and joins the MLS
+    /// groups again.
     ///
     /// # Errors
     /// [`KeysError::Corrupt`] if the secrets cannot be decoded.
@@ -163,8 +169,9 @@ impl Keyring {
         self.device.identity()
     }
 
-    /// Returns the conversations whose requests or handshakes the previous run left unfinished. The
-    /// keyring loads their secrets on its own initiative, even if no call names them.
+    /// Returns the conversations whose requests or handshakes were unfinished when the client last
+    /// stopped. The keyring loads their secrets by itself, even if the driver passes none of their
+    /// ids.
     pub fn unfinished(&self) -> Vec<ConversationId> {
         let names = self.device.key_store.entry_names_under(UNFINISHED_PREFIX);
         names.iter().filter_map(|name| std::str::from_utf8(name).ok()?.parse().ok()).collect()
@@ -209,8 +216,9 @@ impl Keyring {
     /// that are not in use.
     ///
     /// Store the changes in one transaction with the decrypted messages, before sending or showing
-    /// anything. Also store them before calling any other method, because the keyring reads a
-    /// conversation that it has evicted back from the store.
+    /// anything. Also store them before calling any other method. That method may need a
+    /// conversation that was just evicted from memory, and the keyring then reads it back from the
+    /// store.
     ///
     /// # Errors
     /// Fails if a secret could not be read since the last call. Everything that the keyring has
@@ -235,9 +243,9 @@ impl Keyring {
         for (name, value) in self.device.key_store.take_changes() {
             changes.push(SecretChange { conversation: None, name, value });
         }
-        // Do not evict the conversations that the keyring uses on its own initiative, such as for a
-        // retry. In the browser, a conversation's secrets are only read before a call that names
-        // it, so these conversations could not be loaded again.
+        // Do not evict the conversations that the keyring works on by itself, for example to retry
+        // a request. In the browser, the driver reads a conversation's secrets only before a call
+        // that passes its id. The keyring could therefore not load these conversations again.
         self.groups.evict(|id| {
             self.pending_work.contains_key(&id)
                 || self.unsent_handshakes.contains(&id)
@@ -293,9 +301,9 @@ impl Keyring {
 
     /// Returns why the cluster refused to turn encryption on.
     ///
-    /// The device does not try again by itself, and sends nothing until the request is cancelled or
-    /// repeated. Otherwise a node could obtain the plaintext of messages that were meant to be
-    /// encrypted, simply by refusing.
+    /// After such a refusal, the device does not try again by itself. It sends nothing until the
+    /// request is cancelled or repeated. If it fell back to plaintext, a node could read messages
+    /// that were meant to be encrypted, simply by refusing.
     pub fn encryption_refusal(&self, id: ConversationId) -> Option<EncryptionRefusal> {
         self.groups.get(id).refusal().cloned()
     }
@@ -316,8 +324,8 @@ impl Keyring {
         self.groups.get(id).was_encrypted()
     }
 
-    /// Schedules the conversation's key work to run immediately, even if the device had given up on
-    /// it.
+    /// Schedules the conversation's key work, such as joining its MLS group, to run immediately.
+    /// This applies even if the device had given up on that work.
     pub fn schedule_now(&mut self, id: ConversationId, to: &SendTarget) {
         self.track(id, to);
         self.work(id).retry_now();
@@ -463,9 +471,11 @@ impl Keyring {
     /// hidden.
     ///
     /// Call this for each encrypted message that [`Keyring::receive`] does not see: the device's
-    /// own message, a message in a page of history, or an entry of the key backup. It is needed
-    /// because a new device is never delivered the first handshake, and a dishonest node could
-    /// report too high a seq for that handshake.
+    /// own message, a message in a page of history, or an entry of the key backup.
+    ///
+    /// These messages are evidence of where encryption began. A new device needs that evidence,
+    /// because it is never delivered the first handshake, and a dishonest node could report too
+    /// high a seq for that handshake.
     pub fn on_ciphertext_stored(&mut self, id: ConversationId, seq: u64) {
         if !self.is_encrypted_at(id, seq) {
             self.groups.get_mut(id).record_encrypted_seq(Some(seq));
@@ -514,8 +524,8 @@ impl Keyring {
         if self.is_handshake_pending(id, message_id) { self.accept_handshake(id) } else { Ok(()) }
     }
 
-    /// Treats the pending handshake as accepted if `entry`, a log entry of `epoch`, proves that the
-    /// cluster has accepted it.
+    /// Treats the pending handshake as accepted if `entry` proves that the cluster has accepted it.
+    /// `entry` is another device's commit or message of `epoch`.
     pub(crate) fn infer_acceptance(
         &mut self,
         id: ConversationId,
@@ -576,11 +586,13 @@ impl Keyring {
         self.work(id).needs_rekey = true;
     }
 
-    /// Notes that the device may have missed a handshake, as after the refusal `stale_epoch`.
+    /// Notes that the device may have missed a handshake, for example after the cluster refused a
+    /// message with `stale_epoch`.
     ///
     /// Suppose that Ben is removed from a chat group, the others change the keys, and he is added
     /// again. He is never sent the handshake that he missed, so waiting for it would block his
-    /// messages. The device therefore asks whether it can still catch up, and otherwise joins again.
+    /// messages. The device therefore asks the cluster whether it can still catch up. If it cannot,
+    /// it joins the MLS group again.
     pub fn check_epoch(&mut self, id: ConversationId) {
         self.work(id).needs_epoch_check = true;
     }

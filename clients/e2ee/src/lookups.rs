@@ -1,10 +1,10 @@
 //! Decides when to look up a user's key packages, which show the devices that the user has
 //! approved.
 //!
-//! A device that a verified user has not approved *pauses* sending in a conversation, which then
-//! waits for a lookup that shows the approval. There is at most one lookup per user, however many
-//! conversations wait for it. A lookup is repeated only while a conversation still waits for it, or
-//! after it has failed.
+//! If a conversation has a device of a verified user that this user has not approved, sending in
+//! that conversation is *paused*. The conversation then waits for a lookup that shows the approval.
+//! There is at most one lookup per user, however many conversations wait for it. A lookup is
+//! repeated only while a conversation still waits for it, or after it has failed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use chat::{ConversationId, UserId};
 /// The first interval between repeated lookups. It doubles up to [`INTERVAL_MAX`].
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// Unless a conversation is paused, activity causes at most one lookup of a user in this interval.
+/// The minimum time between two lookups of a user that are caused by new messages or handshakes. It
+/// does not apply while a conversation is paused.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -22,7 +23,8 @@ struct Lookup {
     not_before: Duration,
     interval: Duration,
     in_flight: bool,
-    /// The response in flight may predate something that this device has learnt since.
+    /// Whether the response to the lookup in flight may be older than something that this device
+    /// has learnt in the meantime.
     is_stale: bool,
     /// Another lookup must follow the one in flight.
     repeats: bool,
@@ -77,9 +79,9 @@ impl LookupSchedule {
         }
     }
 
-    /// Notes that the user's key packages were just read by another request than a lookup. If a
-    /// lookup is in flight, its response may be older than that result, so the lookup is marked as
-    /// stale.
+    /// Notes that a request other than a lookup has just read the user's key packages. If a lookup
+    /// is in flight, its response may be older than what that request read, so the lookup is marked
+    /// as stale.
     pub(crate) fn on_overtaken(&mut self, user: &UserId) {
         if let Some(lookup) = self.pending.get_mut(user) {
             lookup.is_stale = lookup.in_flight;

@@ -119,8 +119,8 @@ pub(crate) struct GroupMetadata {
     pub(crate) since: u64,
     /// The epoch in which the current group was created.
     pub(crate) base: u64,
-    /// Set to the latest epoch if the MLS group of that epoch is invalid. This device must then
-    /// reset the group instead of joining it.
+    /// If the MLS group of the conversation's latest epoch is invalid, this is that epoch. This
+    /// device must then reset the group instead of joining it.
     pub(crate) reset_in: Option<u64>,
     pub(crate) retired: Vec<RetiredGroup>,
     pub(crate) pending_handshake: Option<PendingHandshake>,
@@ -131,11 +131,11 @@ pub(crate) struct GroupMetadata {
     pub(crate) last_change: u64,
     /// The seq of the earliest handshake or ciphertext seen. Every later message must be encrypted.
     pub(crate) encrypted_from: Option<u64>,
-    /// After the conversation had become encrypted, a node has claimed that its history was
-    /// rewritten.
+    /// Whether a node has claimed that the conversation's history was rewritten, at a time when the
+    /// conversation was already encrypted.
     pub(crate) was_rewritten: bool,
-    /// The users who had a warning while they were in the conversation. They are recorded so that a
-    /// node cannot hide a warning by removing the user.
+    /// The users about whom a security warning was recorded while they were in the conversation.
+    /// They are stored here so that a node cannot hide a warning by removing the user.
     pub(crate) warned_users: BTreeSet<String>,
     /// Encrypted messages up to this seq have been processed: their plaintext is in the store and
     /// their keys are deleted.
@@ -152,8 +152,8 @@ pub(crate) struct GroupMetadata {
     /// 0.2.
     pub(crate) welcomes: Option<UsedWelcomes>,
     pub(crate) recipient: Option<StoredRecipient>,
-    /// Devices that were added to the group but not yet announced as new. A device is announced by
-    /// listing it in the stored message of a handshake.
+    /// The devices that were added to the MLS group, but not yet announced as new. To announce a
+    /// device, this device lists it in the body that it stores for a handshake message.
     pub(crate) unannounced: Vec<NewDevice>,
 }
 

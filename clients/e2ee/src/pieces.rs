@@ -1,18 +1,20 @@
 //! Stores a large value as small rows, so that a small change rewrites few bytes.
 //!
-//! OpenMLS keeps the message keys of a group in one value. In a group of 100 it has 143 KB, and
-//! every message changes about a hundred of those bytes. So the value is cut into *pieces*, at
-//! places that depend on its content: an insertion then moves no other boundary (FastCDC, Xia et
-//! al. 2016). A piece is named by its hash, and the list of those hashes is cut in the same way
-//! until it is short:
+//! OpenMLS keeps the message keys of a group in one value. In a group of 100 that value has 143 KB,
+//! and every message changes about a hundred of those bytes. So the value is cut into *pieces*. The
+//! places of the cuts depend on the content, so that an insertion does not shift the boundaries of
+//! the other pieces (FastCDC, Xia et al. 2016).
+//!
+//! A piece is named by its hash. The list of those hashes is cut into pieces in the same way, level
+//! by level, until the top list is short:
 //!
 //! ```text
 //! split/<name>   the number of levels, and the hashes of the top level's pieces
 //! piece/<hash>   a part of a list of hashes or, on the lowest level, of the value
 //! ```
 //!
-//! A piece that is no longer needed is deleted, so used keys leave the store as forward secrecy
-//! requires. A log of differences would keep them.
+//! A piece that is no longer needed is deleted. Used keys therefore leave the store, as forward
+//! secrecy requires. Storing a log of differences instead would keep those keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -135,7 +137,8 @@ mod tests {
     }
 
     fn value() -> impl Strategy<Value = Vec<u8>> {
-        // A value with few distinct bytes is likely to have identical pieces.
+        // Also generate values that repeat a single byte, because they are likely to have identical
+        // pieces.
         let repetitive = (0..40_000_usize).prop_map(|length| vec![7; length]);
         prop_oneof![repetitive, prop::collection::vec(any::<u8>(), 0..3000)]
     }

@@ -1,6 +1,9 @@
 //! Schedules the REST requests that MLS needs before the device can send in a conversation, and
 //! handles their responses.
 //!
+//! One such request fetches the *roster*: the conversation's members and their devices' key
+//! packages.
+//!
 //! Each conversation has at most one request in flight. Failed requests are retried with
 //! exponential backoff.
 
@@ -26,8 +29,9 @@ const BACKOFF_INITIAL: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Retry delay after the cluster has refused a request.
 ///
-/// The device must retry because the cause can disappear without a notification: another member may
-/// add a device that supports encryption, or this user may become an admin.
+/// The device must retry, because the reason for the refusal can disappear without the device being
+/// told. For example, another member may add a device that supports encryption, or this user may
+/// become an admin.
 const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// A request for MLS data, sent over REST instead of the client's connection.
@@ -118,14 +122,14 @@ pub(crate) struct PendingKeyWork {
     pub(crate) users_to_add: BTreeSet<UserId>,
     /// The users in `users_to_add` who were already members when the last request was sent.
     ///
-    /// Only their key packages are sure to be in the response, so only they are sure to be added by
-    /// the commit that the device makes from the response.
+    /// The response is only sure to contain the key packages of these users. So these are the only
+    /// users who are sure to be added by the commit that the device makes from the response.
     pub(crate) users_in_request: BTreeSet<UserId>,
     /// Users who have a leaf that must be checked. The leaf must be removed if the next roster
     /// response has no key package for it.
     pub(crate) users_to_check: BTreeSet<UserId>,
-    /// The cluster refused, or no other member supports encryption. The work is retried after
-    /// [`REFUSED_RETRY_DELAY`].
+    /// Whether the device has given up for now, because the cluster refused or no other member
+    /// supports encryption. The work is retried after [`REFUSED_RETRY_DELAY`].
     pub(crate) given_up: bool,
     /// The device failed to enter the group, and only tries again when it has a message to send or
     /// to read.
@@ -202,10 +206,10 @@ impl Keyring {
     pub fn next_request(&mut self, now: Duration, behind: &[ConversationId]) -> Option<KeyRequest> {
         let package = self.device.key_package();
         let is_offered = package == self.published_package.as_deref();
-        // If the cluster accepted the key package in an earlier run, the cluster usually still has
-        // the package. At startup the device looks up its own user, and the response shows whether
-        // the package is there. Waiting for that lookup before publishing saves the cluster a
-        // write.
+        // Delay publishing the key package if the cluster accepted it in an earlier run, because
+        // the cluster usually still has it. At startup the device looks up its own user's key
+        // packages, which shows whether the package is there. Waiting for that lookup saves the
+        // cluster a write.
         let was_accepted = package.is_some_and(|package| self.device.was_accepted(package));
         let may_be_there = was_accepted && !self.lookups.has_finished(&self.device.identity().user);
         if self.publish_work.is_due(now) && !is_offered && !may_be_there {
@@ -307,7 +311,8 @@ impl Keyring {
         let last_change = self.groups.get(*id).last_change();
         let is_incomplete = self.is_roster_incomplete(request, &response);
         let work = self.pending_work.entry(*id).or_default();
-        // If the membership changed while the request was in flight, the response may be stale.
+        // Treat the request as failed if the response is unavailable, incomplete or possibly stale.
+        // It may be stale if the membership changed while the request was in flight.
         if response == KeyResponse::Unavailable
             || last_change != work.change_at_request
             || is_incomplete
@@ -364,8 +369,9 @@ impl Keyring {
     /// Returns whether a roster response lacks the key packages of a member who has an unverified
     /// leaf.
     ///
-    /// That happens when a device joins by external commit while the request is in flight. With
-    /// such a response, the new device cannot be distinguished from an impostor.
+    /// This happens when a device joins by external commit while the request is in flight, and the
+    /// request did not ask for that user's packages. Without them, the new device cannot be
+    /// distinguished from an impostor.
     fn is_roster_incomplete(&self, request: &KeyRequest, response: &KeyResponse) -> bool {
         let (KeyRequest::FetchRoster(id, _, selection), KeyResponse::Roster { members, .. }) =
             (request, response)
@@ -458,8 +464,8 @@ impl Keyring {
         work.users_to_check.retain(|user| !selection.includes(user));
         let is_due = work.needs_rekey || !work.users_to_add.is_empty();
         match state.membership() {
-            // A handshake can already be pending here, because a node can make two requests overlap
-            // by claiming that the history was rewritten.
+            // Do nothing if a handshake is already pending. This can happen if a node claims that
+            // the history was rewritten, because that can make two requests overlap.
             _ if state.has_pending_handshake() => Ok(()),
             MembershipState::Joined if is_due || !state.unauthorized_leaves(device).is_empty() => {
                 state.prepare_commit(device, valid_packages)

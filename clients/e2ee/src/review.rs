@@ -1,10 +1,10 @@
-//! Visits every stored conversation after a change that concerns them all.
+//! Visits every stored conversation after an event that may affect them all.
 //!
-//! When Ann verifies Ben, any of her conversations may turn out to have an unapproved device of
-//! his. When she resets her identity, each conversation needs a commit. The keys of these
+//! For example, when Ann verifies Ben, any of her conversations may turn out to have an unapproved
+//! device of his. When she resets her identity, each conversation needs a commit. The keys of these
 //! conversations are not in memory, and there may be thousands of them. So the keyring starts a
-//! *review*, and the driver passes it the conversations one by one. The review's position is
-//! stored, so it continues after a restart.
+//! *review*, in which the driver (the client that uses this crate) passes the conversations to the
+//! keyring one by one. The review's position is stored, so the review continues after a restart.
 //!
 //! Security does not depend on how far a review has got: a conversation's devices are also checked
 //! whenever the conversation is used.

@@ -61,8 +61,8 @@ pub enum UnreadableReason {
 /// A device that has joined an encrypted conversation and can read its later messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewDevice {
-    /// The user that the device claims to belong to. The claim is only proven by verifying that
-    /// user.
+    /// The user that the device claims to belong to. The claim is not proven unless that user has
+    /// been verified.
     pub user: UserId,
     /// The device.
     pub device: DeviceId,
@@ -178,8 +178,8 @@ pub fn unreadable_body(epoch: u64, reason: UnreadableReason) -> frames::MessageB
 /// because the cluster could not check that flag inside a ciphertext.
 pub fn validate_plaintext(body: frames::MessageBody) -> Option<frames::MessageBody> {
     let mut body = frames::MessageBody { sealed: None, system: false, ..body };
-    // The cluster cannot enforce this limit, because it cannot count the attachments inside a
-    // ciphertext.
+    // Enforce the limits on attachments here. The cluster cannot do so, because it cannot count the
+    // attachments inside a ciphertext.
     body.attachment_uris.truncate(chat::limits::ATTACHMENTS_MAX);
     body.attachments.truncate(chat::limits::ATTACHMENTS_MAX);
     body.mentions.truncate(chat::limits::MENTIONS_MAX);

@@ -80,8 +80,8 @@ fn removed_member_cannot_decrypt_later_messages() {
 
 #[test]
 fn member_who_is_added_again_can_write_before_anybody_else_does() {
-    // If `is_rekey_due`, a second member is removed too. The returning device then tries to send a
-    // commit first, instead of a message.
+    // If `is_rekey_due` is true, a second member is removed too, so the keys must change again. The
+    // first thing that ben's device tries to send after his return is then a commit, not a message.
     for is_rekey_due in [false, true] {
         let names = ["anna", "ben", "cara"];
         let mut world = Simulation::group(&names);
@@ -92,8 +92,8 @@ fn member_who_is_added_again_can_write_before_anybody_else_does() {
         world.enqueue(anna, "without him");
         world.run_until_idle();
         world.add_member("ben", None);
-        // The crash makes ben forget that he must check his epoch. Only a refusal can now tell him
-        // that his keys are old.
+        // The crash makes ben forget that he must check his epoch. He can now learn that his keys
+        // are old only when the cluster refuses something that he sends.
         world.crash(ben);
         if is_rekey_due {
             world.remove_member("cara");
@@ -502,8 +502,8 @@ fn invalid_handshake_is_blamed_and_group_resets_without_message_loss() {
         for _ in 0..2 {
             world.rekey(mallory);
             world.send_tampered(mallory, tampering);
-            // Anna has not received the invalid handshake yet, so she encrypts for the group that
-            // it has broken.
+            // Anna has not received the invalid handshake yet, so she still encrypts with the keys
+            // of the group that the handshake has broken.
             world.enqueue(anna, "in flight");
             assert!(world.send_next(anna));
             assert!(world.deliver_next(ben));

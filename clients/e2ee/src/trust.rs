@@ -28,9 +28,10 @@ use crate::{ApprovalCode, IdentityError, NewDevice, entropy};
 use crate::{KeysError, digests};
 
 const TRUST_ENTRY: &str = "trust";
-/// The maximum number of signed devices that are remembered for each user. They must be remembered
-/// because a device's leaf stays in a group after its key package, which carries the signature, is
-/// gone.
+/// The maximum number of signed devices that are remembered for each user.
+///
+/// A device's signature is in its key package. The device's leaf can stay in an MLS group after
+/// that package is gone, so the store must remember that the device was signed.
 const SIGNED_DEVICES_MAX: usize = 64;
 /// The maximum number of warnings that are kept for each user.
 const WARNINGS_MAX: usize = 16;
@@ -48,8 +49,8 @@ pub enum IdentityStatus {
     Superseded(ApprovalCode),
 }
 
-/// One version of a contact's state: a verification or its removal. When two versions are merged,
-/// the greater one wins.
+/// One version of a contact's verification state: either a verification, or the removal of one.
+/// When two versions are merged, the one that is greater in this type's ordering wins.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct ContactVersion {
     /// Unix time in milliseconds.
@@ -130,8 +131,8 @@ impl TrustStore {
             saved_revision: 0,
         };
         if trust.stored.approval_seed.is_none() {
-            // A grant of version 0.2 can be decrypted with the approval code alone, so no such
-            // grant may stay published.
+            // There is no approval seed, so any stored grants are from version 0.2. Withdraw them,
+            // because such a grant can be decrypted with the approval code alone.
             trust.stored.grants.clear();
             trust.renew_approval_secrets();
         }
@@ -288,8 +289,9 @@ impl TrustStore {
             && let Some(contact) = self.stored.contacts.get_mut(&list.user)
             && !contact.version.is_outdated
         {
-            // Leave `changed_at` as it is, so that a later verification on another device still
-            // takes precedence.
+            // The contact has a new identity key, so mark the verification as outdated. Leave
+            // `changed_at` as it is, so that a later verification on another device still takes
+            // precedence.
             contact.version.is_outdated = true;
             contact.is_uploaded = false;
             self.revision += 1;
@@ -461,10 +463,12 @@ impl TrustStore {
         if warnings.contains(&leaf) {
             return false;
         }
-        // When the limit is reached, the last warning represents all further devices. It has an
-        // empty key, so no approval can end it. Otherwise a node could fill the list with devices
-        // whose approvals it reveals only later, and its own device would be left without a
-        // warning.
+        // When the limit is reached, the last warning stands for all further devices. Its key is
+        // empty, so no approval can end that warning.
+        //
+        // Without this, a node could fill the list with approved devices while it hides their
+        // approvals, add a device of its own, and then reveal the approvals. No warning would be
+        // left for the node's device.
         match warnings.get_mut(WARNINGS_MAX - 1) {
             None => warnings.push(leaf),
             Some(last) if last.key.is_empty() => return false,
@@ -509,8 +513,8 @@ impl TrustStore {
         own.chain(contacts).collect()
     }
 
-    /// Records what the key backup has for `user`, and adopts that version unless it is older than
-    /// the local one.
+    /// Merges the key backup's entry for `user` into this store. The entry's version is adopted
+    /// unless it is older than the local one.
     ///
     /// Existing warnings are kept, because a node controls when this device sees the entry.
     pub fn merge_entry(&mut self, user: &UserId, entry: &BackedUpIdentity) {
@@ -541,8 +545,9 @@ impl TrustStore {
         }
     }
 
-    /// Merges a downloaded or just uploaded entry about the user's identity or a contact. Returns
-    /// false if it is damaged or of another kind.
+    /// Decrypts and merges a key backup entry about the user's identity or about a contact. The
+    /// entry was either downloaded or just uploaded. Returns false if it is damaged or of another
+    /// kind.
     pub fn merge_encrypted(&mut self, key: &BackupKey, entry: &backup::Entry) -> bool {
         if let Some((owner, identity)) = backup::decrypt_identity(key, &self.user, entry) {
             self.merge_entry(&owner, &identity);

@@ -1,5 +1,8 @@
-//! Applies the [`TrustStore`] to conversations: finds unapproved devices, pauses sending, and reads
-//! the key packages that may end a pause.
+//! Applies the [`TrustStore`] to conversations.
+//!
+//! It finds devices that their user has not approved, and pauses sending in the conversations that
+//! have such a device. It also looks up key packages, which may show the approval and so end the
+//! pause.
 //!
 //! `docs/design/encryption.md` explains encryption and verification with an example.
 
@@ -56,8 +59,8 @@ impl Keyring {
             old_key.is_some_and(|old| self.trust.trusted_key(own_user) != Some(&old));
         if self.trust.revision() != revision {
             self.has_trust_changed = true;
-            // If this fails, the old key package stays published until it is old enough for its
-            // regular renewal.
+            // Ignore an error. The old key package then stays published until it is old enough for
+            // its regular renewal.
             let _ = self.device.set_cross_signing(self.trust.extension(&self.device));
         }
         if self.trust.take_needs_review() {
@@ -71,8 +74,11 @@ impl Keyring {
         result
     }
 
-    /// Schedules a commit in every group once the user's new identity is published. The handshake
-    /// makes contacts look up that identity, and removes the devices that the user has signed out.
+    /// If the user has a new identity key and it has been published, schedules a commit in every
+    /// MLS group.
+    ///
+    /// Each such commit makes the contacts in the group look up the new identity. It also removes
+    /// the devices that the user has signed out.
     pub(crate) fn announce_identity(&mut self) {
         if self.is_package_published() == Some(true)
             && std::mem::take(&mut self.is_identity_unannounced)
@@ -91,8 +97,8 @@ impl Keyring {
     /// If any verification state may have changed since the last call, returns the current
     /// warnings. Otherwise returns `None`.
     pub fn take_trust_change(&mut self) -> Option<Vec<NewDevice>> {
-        // Most new devices turn out to be approved, so a warning is not announced until its user
-        // has been looked up.
+        // Hold back the change while there is a new warning whose user has not been looked up yet.
+        // Most new devices turn out to be approved in that lookup.
         let has_changed =
             self.newly_warned.is_empty() && std::mem::take(&mut self.has_trust_changed);
         (has_changed && self.trust.has_contacts()).then(|| self.trust.warnings())
@@ -213,8 +219,8 @@ impl Keyring {
         }
     }
 
-    /// Notes that the conversation has had a message or handshake. Such activity brings forward the
-    /// next lookups of its users' key packages.
+    /// Notes that the conversation has had a message or handshake. After such activity, the key
+    /// packages of the conversation's users are looked up sooner.
     pub fn note_activity(&mut self, id: ConversationId) {
         if self.trust.has_verified_contacts() {
             self.active.insert(id);
@@ -262,7 +268,7 @@ impl Keyring {
     /// other device is marked as unapproved.
     ///
     /// For this device's own user, the answer does not depend on whether the conversation has
-    /// verified members. Otherwise a node could remove the verified members, write in the user's
+    /// verified members. If it did, a node could remove the verified members, write in the user's
     /// name, and add the members again.
     fn needs_approval(&self, user: &UserId) -> bool {
         if *user == self.device.identity().user {
@@ -389,7 +395,7 @@ impl Keyring {
     /// Returns whether the cluster has accepted the newest key package.
     ///
     /// Returns `None` until the cluster has answered. Also returns `None` while the device has no
-    /// identity and has not finished the lookup of its own user, which searches for one.
+    /// identity key and is still looking up its own user to find one.
     pub fn is_package_published(&self) -> Option<bool> {
         let package = self.device.key_package()?;
         if !self.trust.has_identity() && !self.lookups.has_finished(&self.device.identity().user) {

@@ -6,8 +6,10 @@ use syn::{Field, ItemEnum, ItemStruct};
 
 use crate::{docs, is_public, text_of};
 
-/// Declares a struct, unless it has a private field. If applications construct the struct, its
-/// fields get defaults, so that they only need to name the fields that they use.
+/// Declares a struct to UniFFI, unless it has a private field.
+///
+/// If the struct is one that applications construct, its fields get default values. An application
+/// then only needs to name the fields that it uses.
 pub(crate) fn record(item: &ItemStruct) -> TokenStream {
     if !item.fields.iter().all(|field| is_public(&field.vis)) {
         return TokenStream::new();

@@ -42,7 +42,8 @@ impl From<uniffi::UnexpectedUniFFICallbackError> for CallbackError {
 #[uniffi::export(with_foreign)]
 #[async_trait::async_trait]
 pub trait TokenProvider: Send + Sync {
-    /// Returns a JWT of the application's issuer, or the JSON of a session that the backend opened.
+    /// Returns a JWT from the application's identity provider, or the JSON of a session that the
+    /// application's backend opened.
     async fn token(&self) -> Result<String, CallbackError>;
 }
 

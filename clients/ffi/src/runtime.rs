@@ -47,8 +47,8 @@ pub fn shut_down() {
     }
 }
 
-/// Cancels the calls that it is passed to. Only Swift needs it, because cancelling a Swift task
-/// does not reach the library. See `withCancellation`.
+/// A token that cancels every call to which it was passed. Only Swift needs it, because the library
+/// is not told when a Swift task is cancelled. See `withCancellation`.
 #[derive(Default, uniffi::Object)]
 pub struct Cancellation(CancellationToken);
 

@@ -1,15 +1,17 @@
-// One scenario for the Kotlin, Swift and Python packages, against a real cluster and a real browser.
-// `cargo xtask bindings test` builds the programs, and passes their commands in `SYNOD_PROGRAMS`.
+// One scenario for the Kotlin, Swift and Python packages, against a real cluster and a real
+// browser. `cargo xtask bindings test` builds the programs, and passes their commands in
+// `SYNOD_PROGRAMS`.
 //
-// Each program is a user who chats with the user `web` in the browser. It is started three times with
-// the same directory, and prints a word whenever this test has to act.
+// Each program is a user who chats with the user `web` in the browser. The program is started three
+// times with the same directory, and prints a word whenever this test has to act.
 //
-// 1. `first`: a wrong password gives a typed error, and a token signs in. The list and the timeline
-//    show "hello". It turns encryption on, and a file goes each way. Its node is killed, and it answers
-//    the next message as a bot.
-// 2. `offline`: no node runs. It shows its messages, queues one with a file, cancels the wait for
-//    that, and is killed.
-// 3. `last`: the cluster is back, and the message arrives once.
+// 1. `first`: A wrong password gives a typed error, and the program then signs in with a token. Its
+//    conversation list and timeline show "hello". The program turns encryption on, and a file is
+//    sent in each direction. The program's node is killed, and the program answers the next message
+//    as a bot.
+// 2. `offline`: No node runs. The program shows its stored messages, and queues a message with a
+//    file. It cancels its wait for that message to be sent, and is then killed.
+// 3. `last`: The cluster is back, and the queued message arrives once.
 
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'

@@ -18,8 +18,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let echo = |Message { peer, seq, sender, text, .. }| {
         println!("{sender}: {text}");
         let messages = messenger.messages();
-        // `consume` skips a message that already has an answer with `reply_to`. So setting it
-        // ensures that the message is not answered a second time after a crash.
+        // Set `reply_to`, so that the message is not answered a second time after a crash.
+        // `consume` skips a message that already has an answer whose `reply_to` refers to it.
         let answer = NewMessage { reply_to: Some(seq), ..NewMessage::text(text) };
         async move { Ok(messages.send(&peer, answer).await.map(drop)?) }
     };

@@ -48,10 +48,11 @@ impl Client {
     /// Applies `op` to a message. The request is retried on one node after another, and takes
     /// effect only once for each `change_id` of this device.
     ///
-    /// In an encrypted conversation, an edit or reaction is sent as a message with the id
-    /// `change_id`. That message goes through the outbox, so the client keeps trying to send it
-    /// even after returning [`RestError::Unknown`]. The returned change number is 0. If the target
-    /// is deleted before the message is sent, the call fails with `message_deleted`.
+    /// In an encrypted conversation, an edit or reaction is instead sent as a message with the id
+    /// `change_id`, and the returned change number is 0. That message goes through the outbox, so
+    /// the client keeps trying to send it even after returning [`RestError::Unknown`]. If the
+    /// message to be changed is deleted before the edit or reaction is sent, the call fails with
+    /// `message_deleted`.
     ///
     /// # Errors
     /// A [`RestError`], with a code such as `not_allowed` or `message_deleted`. After

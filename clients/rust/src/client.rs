@@ -25,8 +25,8 @@ use crate::{
     OutgoingMessage, Recipient, RequestError, RestError, SendError, SendReceipt,
 };
 
-/// The number of notifications about store commits that are buffered for a listener. A listener
-/// that falls further behind reads everything again.
+/// How many notifications of commits to the local store are buffered for each listener. A listener
+/// that falls further behind misses some, and reads everything from the store again.
 const COMMITS_BUFFERED: usize = 128;
 
 /// Creates a user account.
@@ -101,7 +101,8 @@ impl Future for SendFuture {
     type Output = Result<SendReceipt, SendError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // If the task stopped without replying, it may still have sent the message.
+        // If the client's task stopped without replying, report the outcome as unknown, because the
+        // task may still have sent the message.
         Pin::new(&mut self.0).poll(context).map(|result| result.unwrap_or(Err(SendError::Unknown)))
     }
 }
@@ -223,8 +224,8 @@ impl Client {
         self.credentials.clone()
     }
 
-    /// Replaces the access token with a fresh JWT of the application's issuer, for the same user
-    /// and device, and presents it on the open connection.
+    /// Replaces the access token with a fresh JWT from the application's identity provider, and
+    /// presents it on the open connection. The JWT must be for the same user and device.
     ///
     /// Call it before the previous token expires. Otherwise the node closes the connection and the
     /// client stops with [`ClientEvent::SessionEnded`](crate::ClientEvent::SessionEnded). A session
@@ -419,8 +420,10 @@ impl Client {
         Ok(page)
     }
 
-    /// Like [`Client::history`], but does not schedule a download from the key backup. A download
-    /// itself reads history, and that read must not trigger another download.
+    /// Like [`Client::history`], but does not schedule a download from the key backup.
+    ///
+    /// Such a download reads history itself. It uses this method, so that it does not trigger
+    /// another download.
     pub(crate) async fn read_history(
         &self,
         query: HistoryQuery,

@@ -61,9 +61,9 @@ pub struct Config {
     pub auto_confirm: bool,
     /// Whether this is the only process that sends as this device. On by default.
     ///
-    /// If on, the client numbers its messages and pipelines them. If off, it keeps only one message
-    /// per conversation in flight, so that another process's messages cannot take the numbers of
-    /// this client's messages.
+    /// If on, the client numbers its messages itself, and sends several without waiting for their
+    /// acknowledgements. If off, another process could use the same numbers. The client then keeps
+    /// only one message per conversation in flight.
     pub exclusive_sender: bool,
     /// Whether a node may skip a long backlog of messages in an unencrypted conversation, so that
     /// sends and history reads do not wait behind the backlog.
@@ -71,8 +71,8 @@ pub struct Config {
     /// The inbox then yields [`ClientEvent::MessagesSkipped`](crate::ClientEvent::MessagesSkipped)
     /// in place of those messages. Off by default, because a bot must see every message.
     pub skip_backlog: bool,
-    /// A callback that supplies JWTs from the application's issuer. It is used instead of a refresh
-    /// token.
+    /// A callback that supplies JWTs from the application's identity provider. It is used instead
+    /// of a refresh token.
     ///
     /// It is called by [`login_with_token`](crate::login_with_token), before a token expires, and
     /// after the cluster has rejected a token. The connection stays open across renewals.

@@ -1,10 +1,12 @@
 //! Checks that the ids in a node's frames and responses agree with each other.
 //!
 //! A conversation's id is derived from the names of its two users or of its group, and a node sends
-//! both the id and the names. The client finds the keys by the id, while an application shows the
-//! names. If the two could disagree, a node could send plaintext under the id of an unencrypted
-//! conversation, and have it shown as a message from a verified contact. So the client refuses any
-//! frame or response in which they disagree.
+//! both the id and the names. The client finds the encryption keys by the id, while an application
+//! shows the names.
+//!
+//! Suppose that the two could disagree. A node could then send plaintext with the id of an
+//! unencrypted conversation but the name of a verified contact, and the application would show it
+//! as that contact's message. So the client refuses any frame or response in which they disagree.
 
 use api_types::conversations::{Conversation, ConversationKind};
 use api_types::messages::{Message, MessageBatch};
@@ -56,9 +58,8 @@ pub(crate) fn is_consistent_frame(
     match frame {
         ServerFrame::Deliver(deliver) => deliver.messages.iter().all(is_consistent),
         ServerFrame::HistoryPage(page) => {
-            // The client uses the page's own conversation id only to tell in which conversation
-            // messages have expired. So that id is only checked if the page reports expired
-            // messages.
+            // Check the page's own conversation id only if the page reports expired messages. The
+            // client uses that id for nothing but telling in which conversation they have expired.
             (page.expired == 0 || is_requested(&page.conversation))
                 && page
                     .messages
@@ -118,8 +119,8 @@ pub(crate) fn check_entry(
     if let Some(message) = &mut entry.last_message {
         check_message(message, me, Some(id))?;
     }
-    // The last message of an encrypted conversation is its first handshake or a later message, so
-    // it cannot be plaintext.
+    // Drop a plaintext last message of an encrypted conversation, because it cannot be genuine. The
+    // real last message is the first handshake or a later message, and none of those is plaintext.
     if entry.encrypted {
         entry.last_message.take_if(|message| is_plaintext(message));
     }

@@ -55,8 +55,8 @@ impl Client {
         self.fetch_entries(&page_path(filter, after, limit)).await
     }
 
-    /// Returns at most `limit` (up to 100) entries that changed or were `removed` since the `token`
-    /// of an earlier page, in no particular order.
+    /// Returns at most `limit` (up to 100) list entries that changed or were `removed` since an
+    /// earlier page was read, in no particular order. `token` is the token of that earlier page.
     ///
     /// While `next_after` is set, ask again with the new `token`. The error has the code
     /// `cursor_expired` if the token is too old.
@@ -105,12 +105,12 @@ impl Client {
         self.fetch_json("/v1/unread").await
     }
 
-    /// Returns up to 50 messages of the thread that `root` starts. They begin after `after` if it
-    /// is given, and otherwise with `root` itself.
+    /// Returns up to 50 messages of the thread that `root` starts. If `after` is given, the result
+    /// begins with the next message after it. Otherwise it begins with `root` itself.
     ///
-    /// The messages are returned as the cluster stores them, so this method is of no use in an
-    /// encrypted conversation. In such a conversation, a device with encryption keys omits all
-    /// plaintext.
+    /// The messages are returned as the cluster stores them, without decryption, so this method is
+    /// of no use in an encrypted conversation. In such a conversation, a device with encryption
+    /// keys omits all plaintext.
     pub async fn thread(
         &self,
         root: CanonicalId,

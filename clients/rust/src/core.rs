@@ -1,4 +1,5 @@
-//! The client's sans-IO state machine: frames and time go in, actions come out.
+//! The client's sans-IO state machine: frames and time go in, actions come out. The *driver* is the
+//! task that feeds it and performs the actions.
 //!
 //! The core holds all state that must stay correct across reconnects: the order number of each
 //! message, the requests in flight, what has been received, and when to fail over to another node.
@@ -7,10 +8,10 @@
 //!
 //! Invariants:
 //!
-//! 1. A message is retried with the same message id and, while the numbering is valid, the same
-//!    order number.
-//! 2. The messages of a conversation are written in order, and never ahead of one that must be
-//!    retried.
+//! 1. A message is retried with the same message id. It also keeps its order number (its position
+//!    among this device's messages), as long as that numbering is still valid.
+//! 2. The messages of a conversation are written to the connection in order. No message is written
+//!    ahead of an earlier one that must be retried.
 //! 3. Each message is delivered to the application once, in seq order. Gaps are filled by reading
 //!    history. The exception is a node that announces a conversation's latest seq (its head)
 //!    instead of sending the backlog: delivery then skips ahead to that seq ([`heads`]).
@@ -100,8 +101,8 @@ pub(crate) struct Core {
     /// The latest resume token, which is sent in the next `Hello`. An empty token asks the node to
     /// issue one.
     resume_token: String,
-    /// The connection whose `CaughtUp` frame has not been reported to the application yet, because
-    /// messages are still waiting for a gap to be filled.
+    /// The connection that has received a `CaughtUp` frame which is not yet reported to the
+    /// application. The report is held back while received messages wait for earlier, missing ones.
     pending_caught_up: Option<ConnectionId>,
     watched: WatchList,
     jitter: Jitter,
@@ -196,8 +197,11 @@ impl Core {
         true
     }
 
-    /// Returns the seq up to which a conversation's messages have arrived in order and, where
-    /// possible, been decrypted. `None` means that the node has nothing more to deliver.
+    /// Returns the seq up to which an encrypted conversation's messages have arrived in order and,
+    /// where possible, been decrypted.
+    ///
+    /// Returns `None` if there is no such limit: the conversation is not encrypted, or the node has
+    /// nothing to deliver in it.
     pub(crate) fn decrypted_up_to(&self, conversation: ConversationId) -> Option<Seq> {
         const ANY: Seq = Seq(u64::MAX);
         Some(self.clamp_to_decrypted(conversation, ANY)).filter(|seq| *seq != ANY)

@@ -34,7 +34,7 @@ const SCAN_ENTRY: &str = "list-scan";
 /// The progress of the scan, which is stored with the device's keys.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 struct ListScan {
-    /// The device that made this progress. Version 0.2 did not record it.
+    /// The id of the device that this progress belongs to. Version 0.2 did not record it.
     device: Option<u64>,
     /// The cursor of the next page, or `None` to start with the first page.
     after: Option<String>,
@@ -42,8 +42,9 @@ struct ListScan {
 }
 
 impl ListScan {
-    /// Returns this device's progress. After a new sign-in, the store is kept but the new device is
-    /// in no MLS group, so the scan starts over.
+    /// Loads this device's progress, or starts a new scan if the saved progress belongs to another
+    /// device. A new sign-in keeps the store but creates a new device, which has not joined any MLS
+    /// group yet.
     fn load(keys: &Keyring) -> ListScan {
         let device = Some(keys.identity().device.0);
         let stored = keys.entry(SCAN_ENTRY);

@@ -118,22 +118,27 @@ impl Client {
             Err(_) => Err(EncryptError::Pending),
         };
         if matches!(result, Err(EncryptError::Refused(_))) {
-            // Cancel the request for encryption. The command queues behind every message that was
-            // submitted before this call returns, so all of those messages fail. Do not await
-            // anything after sending it: if the caller stops waiting and never sees the refusal,
-            // the request must stay in effect.
+            // The cluster refused, so cancel the request for encryption. This command is queued
+            // behind every message that was submitted before this call returns, so all of those
+            // messages fail instead of going out as plaintext.
+            //
+            // Do not await anything after sending the command. The caller could drop this future at
+            // such an await and never see the refusal. The request would then be cancelled without
+            // the caller's knowledge, although it must stay in effect in that case.
             let command = Command::Keys(KeysCommand::AcceptRefusal(conversation));
             self.commands.send(command).await.map_err(|_| EncryptError::Stopped)?;
         }
         result
     }
 
-    /// Withdraws the request of an earlier [`Client::encrypt`] that has not succeeded, so that later
-    /// messages are sent as plaintext. Does nothing if there is no such request. Works offline.
+    /// Withdraws the request of an earlier [`Client::encrypt`] that has not succeeded, so that
+    /// later messages are sent as plaintext. Does nothing if there is no such request. Works
+    /// offline.
     ///
-    /// The messages that wait for keys were written to be encrypted, so they fail with the code
-    /// [`SendError::ENCRYPTION_CANCELLED`](crate::SendError::ENCRYPTION_CANCELLED). If the device has
-    /// already made the handshake that turns encryption on, that may still succeed.
+    /// Messages that are waiting for keys were meant to be encrypted, so they fail with the code
+    /// [`SendError::ENCRYPTION_CANCELLED`](crate::SendError::ENCRYPTION_CANCELLED). If the device
+    /// has already created the handshake that turns encryption on, that handshake may still
+    /// succeed.
     ///
     /// # Errors
     /// [`EncryptError::AlreadyEncrypted`], [`EncryptError::NoKeys`] or [`EncryptError::Stopped`].
@@ -145,8 +150,8 @@ impl Client {
         result.await.unwrap_or(Err(EncryptError::Stopped))
     }
 
-    /// Runs `operation` on the device's keys. Returns `None` if the client has none. A change is
-    /// durable after the next [`Client::commit`].
+    /// Runs `operation` on the device's keyring. Returns `None` if the client has no keyring.
+    /// Whatever `operation` modifies becomes durable with the next [`Client::commit`].
     pub(crate) async fn with_keys<T: Send + 'static>(
         &self,
         operation: impl FnOnce(&mut Keyring) -> T + Send + 'static,
@@ -199,8 +204,8 @@ impl Client {
     ///
     /// - If the conversation is encrypted, joins its MLS group, so that this device can read the
     ///   next messages.
-    /// - Removes a last message that has plaintext although this device knows that the conversation
-    ///   is encrypted. Only a node can have written it.
+    /// - Removes the entry's last message if it contains plaintext although this device knows that
+    ///   the conversation is encrypted. Only a node can have written such a message.
     /// - Discards the stored messages that the user has deleted for themselves.
     pub(crate) async fn check_listed(&self, entry: &mut Conversation) {
         if let (Some(up_to), Ok(conversation)) =
@@ -225,15 +230,16 @@ impl Client {
         }
     }
 
-    /// Gives the devices of newly added members the group's keys, if it is encrypted.
+    /// If the group is encrypted, gives its keys to the devices of the newly added members `users`.
     pub(crate) async fn share_keys(&self, conversation: ConversationId, users: &[UserId]) {
         let command = KeysCommand::AddMembers { conversation, users: users.to_vec() };
         // If the client has stopped, the new devices join by themselves.
         let _ = self.commands.send(Command::Keys(command)).await;
     }
 
-    /// Joins the group's MLS group, if it has one, after the user accepted an invitation. The
-    /// device must join by itself, because no other member adds it in that case.
+    /// Joins the MLS group of `group`, if it is encrypted, after the user has accepted an
+    /// invitation. No other member adds the devices of an invited user, so this device must join by
+    /// itself.
     pub(crate) async fn join_if_encrypted(&self, group: &GroupId) {
         let conversation = ConversationId::group(group);
         let to = SendTarget::Group(group.clone());

@@ -116,7 +116,8 @@ pub enum EncryptError {
     /// the keys were established.
     #[error("the request for encryption was cancelled")]
     Cancelled,
-    /// The request cannot be cancelled, because the conversation is encrypted. Nothing was changed.
+    /// The request for encryption cannot be cancelled, because the conversation is already
+    /// encrypted. Nothing was changed.
     #[error("the conversation is already encrypted, and that cannot be turned off")]
     AlreadyEncrypted,
     /// The user is not an owner or admin of the group. Nothing was changed.
@@ -199,8 +200,8 @@ pub enum RestError {
     /// This version of the client cannot parse the response.
     #[error("invalid response: {0}")]
     InvalidResponse(String),
-    /// A node answered a login for another user, or a token refresh for another user or device. The
-    /// client ignored the answer.
+    /// A node's response to a login named a different user, or its response to a token refresh
+    /// named a different user or device. The client ignored the response.
     #[error("the node answered for another user or device; if this lasts, tell its operator")]
     SessionMismatch,
     /// No node is configured, the CA certificates are invalid, or the client has a custom connector

@@ -29,7 +29,8 @@ pub struct Inbox {
     unconfirmed_conversations: BTreeSet<ConversationId>,
 }
 
-/// The position of an item that was returned to the application.
+/// Identifies a message or a change that was returned to the application, by its conversation and
+/// its seq or change number.
 #[derive(Debug)]
 enum ReturnedItem {
     Message(ConversationId, Seq),

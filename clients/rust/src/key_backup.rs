@@ -39,9 +39,10 @@ const BACKUP_ENTRY: &str = "backup";
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct StoredBackup {
     key: Option<BackupKey>,
-    /// The device was given the key and has not read all entries yet.
+    /// Whether the device was given the recovery key but has not finished reading the backup's
+    /// entries.
     needs_restore: bool,
-    /// The device had a key, but the backup was replaced or deleted elsewhere.
+    /// Whether the device stopped using its backup because another device replaced or deleted it.
     was_stopped: bool,
 }
 
@@ -51,8 +52,8 @@ impl StoredBackup {
         stored.and_then(|stored| proto::json::from_slice(&stored).ok()).unwrap_or_default()
     }
 
-    /// Replaces the stored state. If the backup key has changed, the identities will be uploaded
-    /// again.
+    /// Saves this state in the keyring, replacing the previous one. If the backup key has changed,
+    /// marks the identities in the trust store as not uploaded, so that they are uploaded again.
     fn save(&self, keys: &mut Keyring) {
         if StoredBackup::load(keys).key != self.key {
             keys.change_trust(e2ee::TrustStore::reset_uploads);
@@ -145,20 +146,22 @@ pub struct SignOutRisk {
 }
 
 impl SignOutRisk {
-    /// Whether the application should warn the user before signing out. Unless this is the last
-    /// device, another device may still have the messages.
+    /// Whether signing out may lose messages, so that the application should warn the user first.
+    /// The loss is certain only on the user's last device, since another device may still have the
+    /// messages.
     pub fn loses_history(&self) -> bool {
         self.not_backed_up > 0
     }
 }
 
 impl Client {
-    /// Creates a key backup and returns its recovery key, which only the user keeps: show it once.
-    /// The device uploads its messages in the background.
+    /// Creates a key backup and returns its recovery key. Only the user keeps that key, so show it
+    /// to them once. The device uploads its messages in the background.
     ///
     /// # Errors
-    /// [`KeyBackupError::AlreadyExists`], or another [`KeyBackupError`]. If the outcome is unknown,
-    /// a backup whose key nobody has may exist; [replace](Client::replace_key_backup) it.
+    /// [`KeyBackupError::AlreadyExists`], or another [`KeyBackupError`]. If the outcome of the
+    /// request is unknown, the backup may have been created although nobody has its recovery key.
+    /// In that case, [replace](Client::replace_key_backup) the backup.
     pub async fn create_key_backup(&self) -> Result<RecoveryKey, KeyBackupError> {
         self.start_backup(None).await
     }
@@ -237,7 +240,8 @@ impl Client {
         self.switch_backup(StoredBackup::default()).await
     }
 
-    /// Uploads what is due now, instead of in the background. Does nothing without a backup key.
+    /// Performs the pending uploads now, instead of leaving them to the background task. Does
+    /// nothing if this device has no backup key.
     ///
     /// # Errors
     /// A [`KeyBackupError`].
@@ -316,10 +320,11 @@ impl Client {
         Ok(self.commit(Vec::new(), Vec::new()).await?)
     }
 
-    /// Changes the backup that the device uses.
+    /// Makes the device use the backup that `stored` describes.
     ///
     /// The messages' backup marks are reset before the new backup is recorded. In the other order,
-    /// a crash between the two steps could make a message count as uploaded to the new backup.
+    /// a crash between the two steps would keep the old marks. A message that was only uploaded to
+    /// the old backup would then count as uploaded to the new one.
     async fn switch_backup(&self, stored: StoredBackup) -> Result<(), KeyBackupError> {
         self.commit(vec![Record::KeyBackupReset], Vec::new()).await?;
         self.store_backup(stored).await?;

@@ -126,8 +126,10 @@ pub enum ClientEvent {
         /// Delivery continues after this seq.
         last_seq: Seq,
     },
-    /// Live delivery in a channel starts or continues after this head. Emitted for every channel on
-    /// each connection, on joining one, and after the client has fallen far behind.
+    /// Reports a channel's head: the position after which live delivery starts or continues.
+    ///
+    /// It is emitted for every channel on each new connection, when the user joins a channel, and
+    /// after the client has fallen far behind.
     ChannelHead(ChannelHead),
     /// The delivery status of this user's messages advanced. It never moves backwards.
     DeliveryStatus {
@@ -175,25 +177,27 @@ pub enum ClientEvent {
         /// among them.
         users: Vec<UserId>,
     },
-    /// A verification, a pause or a warning may have changed. The application should read again any
-    /// of these that it displays.
+    /// The verification of a contact, a pause in sending, or a warning about an unapproved device
+    /// may have changed. If the application displays any of these, it should query them again.
     VerificationChanged {
-        /// All current warnings: the unapproved devices that have been in verified conversations.
+        /// All current warnings. Each names an unapproved device that has been in a verified
+        /// conversation.
         warnings: Vec<NewDevice>,
     },
-    /// Stored messages that were unreadable have been filled from the key backup.
+    /// Stored messages that this device could not decrypt now have their content, which was
+    /// restored from the key backup.
     MessagesRestored {
         /// The conversation to read from the store again.
         conversation: ConversationId,
     },
     /// Another device replaced or deleted the key backup, so this device no longer uploads to it.
     KeyBackupStopped,
-    /// The whole text so far of a message that is still being written. The text is not stored, and
-    /// some updates of it may be skipped.
+    /// A preview of a message that its sender is still writing, with all of its text so far. The
+    /// preview is not stored, and some updates of it may be skipped.
     ///
-    /// The finished message, which has the same sender and id, replaces the text. Drop the text if
-    /// that message has already arrived, or after 30 s without an update. An empty text means that
-    /// the sender has withdrawn it.
+    /// The finished message has the same sender and id, and replaces the preview. Drop the preview
+    /// if the finished message has already arrived, or after 30 s without an update. An empty text
+    /// means that the sender has withdrawn the preview.
     Partial(frames::Partial),
     /// Another member has started or stopped typing. While the member keeps typing, the event is
     /// repeated every few seconds.
@@ -216,7 +220,8 @@ pub enum ClientEvent {
     /// This happens when the user pins, archives or mutes the conversation, or undoes that, on any
     /// device. It also happens when they read the conversation on another device.
     ListChanged {
-        /// The conversation, or `None` if the node may have dropped notifications of such changes.
+        /// The conversation whose entry changed. `None` means that the node may have dropped some
+        /// of these notifications, so any entry may have changed.
         conversation: Option<ConversationId>,
     },
     /// This user left a conversation or was removed from it. No further events follow for it.

@@ -1,8 +1,10 @@
 //! Edits and reactions in encrypted conversations.
 //!
-//! Each is an encrypted message with a [`Relation`] to its target. The store keeps both as they
-//! were sent, and readers [`fold`] the relations into the target. The result therefore does not
-//! depend on the order in which the messages reached the device.
+//! An edit or a reaction is sent as an encrypted message of its own, called a relation. Its
+//! [`Relation`] names the target, which is the earlier message that it applies to. The store keeps
+//! the relation and the target as they were sent, and readers [`fold`] the relations into the
+//! target. The result therefore does not depend on the order in which the messages reached the
+//! device.
 
 use chat::Seq;
 use chat::limits::REACTION_BYTES_MAX;
@@ -75,10 +77,12 @@ pub(crate) fn effect(message: &frames::Message, target: &frames::Message) -> Opt
     }
 }
 
-/// Applies `relations` to their targets among `messages`. Both are in ascending order of seq.
+/// Applies `relations` to their targets among `messages`. Both must be in ascending order of seq.
 ///
-/// The store only reflects what the device knew when each message arrived. So if `keys` is given,
-/// this first rechecks all signers, and hides plaintext that follows the start of encryption.
+/// A stored message only reflects what the device knew when the message arrived, and the device may
+/// have learnt more since. So if `keys` is given, this first checks again whether each message's
+/// signing device is approved. It also hides any plaintext message that comes after encryption was
+/// turned on.
 pub(crate) fn fold(
     messages: &mut [frames::Message],
     mut relations: Vec<frames::Message>,

@@ -124,8 +124,9 @@ impl RestClient {
         *self.preferred_nodes.lock().expect("lock is not poisoned") = nodes.to_vec();
     }
 
-    /// Moves a node that responded after a failover to the front. Otherwise an unreachable address
-    /// would delay every request by a few seconds.
+    /// Moves `node` to the front of the nodes to try, because it responded after the nodes before
+    /// it had failed. Without this, an unreachable first node would delay every request by a few
+    /// seconds.
     fn prefer(&self, node: SocketAddr) {
         let mut preferred_nodes = self.preferred_nodes.lock().expect("lock is not poisoned");
         if preferred_nodes.is_empty() {
@@ -158,8 +159,8 @@ impl RestClient {
             password: password.to_owned(),
             device_name: Some(device_name.to_owned()),
         };
-        // The request is retried after a lost response. That only opens a second session and leaves
-        // the first unused.
+        // This request may be retried after a lost response. At worst, the retry opens a second
+        // session and the first stays unused.
         let response_body = self.execute(post("/v1/sessions", None, body, true)).await?;
         response::parse_login(&response_body, user)
     }
@@ -261,8 +262,8 @@ impl RestClient {
     ) -> Result<String, RestError> {
         let path = format!("/v1/groups/{}/invitations", encode_segment(group.as_str()));
         let body = CreateInvitationRequest { ttl: ttl.map(|ttl| ttl.as_secs()) };
-        // The request is retried after a lost response. That only creates a second invitation,
-        // which works as well as the first.
+        // This request may be retried after a lost response. At worst, the retry creates a second
+        // invitation, which works as well as the first.
         let response_body = self.execute(post(&path, Some(access), body, true)).await?;
         response::parse_invitation(&response_body)
     }
@@ -399,8 +400,8 @@ impl RestClient {
             let mut reasons = Vec::new();
             let mut pause = backoff;
             for (tried, node) in self.current_nodes().into_iter().enumerate() {
-                // Each round tries at least as many nodes as were configured, even past the
-                // deadline.
+                // Stop at the deadline, but only after this round has tried at least as many nodes
+                // as were configured.
                 if tried >= self.nodes.len() && Instant::now() >= deadline {
                     break;
                 }

@@ -46,9 +46,11 @@ pub struct SearchResults {
 }
 
 impl Client {
-    /// Like [`Client::search`], but also searches the encrypted conversations in the device's store.
-    /// There, every word and quoted phrase of `query` must occur somewhere in the text, ignoring
-    /// case, accents and Unicode form.
+    /// Like [`Client::search`], but also searches the encrypted conversations in the device's
+    /// store.
+    ///
+    /// A stored message matches if every word and quoted phrase of `query` occurs somewhere in its
+    /// text, ignoring case, accents and Unicode form.
     ///
     /// The query is sent to the cluster, unless `scope` is a conversation that this device knows to
     /// be encrypted.

@@ -44,10 +44,10 @@ pub use sqlite::SqliteStore;
 #[cfg(feature = "sqlite")]
 pub(crate) use sqlite::snapshot::ConversationSnapshot;
 
-/// How many of a conversation's latest seqs are stored. That covers months of a busy conversation.
+/// How many of a conversation's latest messages are stored, counted in seqs. This is enough for
+/// months of a busy conversation. Older messages must be read from the cluster.
 ///
-/// Older messages must be read from the cluster. A conversation with a decrypted message has no
-/// limit.
+/// The limit does not apply to a conversation that has a decrypted message.
 pub const MESSAGES_PER_CONVERSATION_MAX: u64 = 10_000;
 /// Default limit on stored messages over all conversations, about 200 MB at typical sizes. Above
 /// it, the SQLite store evicts the oldest tenth. Conversations with a decrypted message are neither
@@ -55,8 +55,11 @@ pub const MESSAGES_PER_CONVERSATION_MAX: u64 = 10_000;
 pub const STORED_MESSAGES_MAX: u64 = 200_000;
 /// How many refused messages are retained for display. Above it, the oldest is evicted.
 pub const REFUSED_MESSAGES_MAX: usize = 256;
-/// The maximum number of changes per conversation that are kept because their message may still be
-/// in the outbox; see [`Record::Change`]. Above the limit, the oldest is evicted.
+/// The maximum number of early changes that are kept per conversation. Above the limit, the oldest
+/// is evicted.
+///
+/// An early change is an edit, deletion or reaction whose message is not stored yet, because it may
+/// still be in the outbox. See [`Record::Change`].
 const EARLY_CHANGES_MAX: usize = 1_000;
 
 /// The user and device that a store belongs to.
@@ -87,7 +90,8 @@ pub enum KeyBackupMark {
     Due = 1,
     /// The backup has the plaintext.
     Uploaded = 2,
-    /// The message or its target was deleted, so its entry must be deleted.
+    /// The message was deleted, so its backup entry must be deleted. This also applies to an edit
+    /// or reaction whose target message was deleted.
     Deleted = 3,
     /// All messages up to this one have expired, so their entries must be deleted.
     Expired = 4,
@@ -154,19 +158,20 @@ pub enum Record {
     /// Stores a message received from a node. It may be new, a duplicate, or a more recent version
     /// of a stored one.
     Message(Box<frames::Message>),
-    /// Applies a change received from a node. Changes arrive in order per conversation, but may be
-    /// repeated.
+    /// Applies a change, such as an edit, deletion or reaction, that was received from a node.
+    /// Changes arrive in order per conversation, but may be repeated.
     ///
-    /// A change to this device's message can arrive before that message's acknowledgement, and the
-    /// node does not send the change again. So if the changed message is not stored, the store
-    /// keeps the change, to apply it on [`Record::Sent`]. It is kept until the conversation has no
-    /// message in the outbox.
+    /// A change to one of this device's messages can arrive before that message's acknowledgement,
+    /// while the message is still in the outbox. The node does not send the change again. So if the
+    /// changed message is not stored, the store keeps the change, to apply it on [`Record::Sent`].
+    /// Such changes are kept until the conversation has no message in the outbox.
     Change(Box<frames::Change>),
-    /// Notes that a channel's changes continue after `last_change`.
+    /// Records that the node will only deliver a channel's changes (such as edits and deletions)
+    /// that come after number `last_change`.
     ///
-    /// If `last_change` is not the last change that was applied, changes were missed. The store
-    /// then deletes the channel's messages, which may have been edited or deleted. Outbox messages,
-    /// cursors and the order counter remain.
+    /// If `last_change` is not the last change that the store applied, the device has missed some.
+    /// The store then deletes the channel's messages, because they may have been edited or deleted.
+    /// Outbox messages, cursors and the order counter remain.
     ChannelHead {
         /// The channel's conversation.
         conversation: ConversationId,
@@ -409,8 +414,10 @@ pub struct StoredPage {
     /// requested range.
     ///
     /// The range ends at the requested `before`. If none was given, it ends at the delivery cursor
-    /// or at the latest head that a node has announced, whichever is later. Missing messages were
-    /// never delivered to this device, were discarded or have expired; read them from the cluster.
+    /// or at the latest seq that a node has announced for the conversation, whichever is later.
+    ///
+    /// Messages can be missing because they were never delivered to this device, were discarded or
+    /// have expired. Read them from the cluster.
     pub complete: bool,
 }
 
@@ -487,7 +494,8 @@ pub trait Store: Send + 'static {
     /// Returns the secrets of a conversation, except those whose name begins with the byte
     /// [`SHOWN_PREFIX`].
     ///
-    /// Those are left out because there is one for each decrypted message.
+    /// There is one secret with that prefix for each decrypted message, so there can be very many
+    /// of them.
     ///
     /// The client calls this method and [`Store::has_secret`] on its async task, so they should
     /// take no longer than a lookup in an index.
@@ -640,7 +648,9 @@ fn apply_progress_record(progress: &mut ConversationProgress, record: &Record) {
     }
 }
 
-/// Returns whether a page has no gaps and reaches up to `before`, or else to `position`.
+/// Returns whether a page has no gaps and reaches its expected end. That end is the seq just before
+/// `before` or, if `before` is `None`, the seq `position`.
+///
 /// Seqs are consecutive, so a gap means a missing message.
 fn is_complete(messages: &[frames::Message], before: Option<Seq>, position: Seq) -> bool {
     let contiguous = messages.windows(2).all(|pair| pair[0].seq + 1 == pair[1].seq);

@@ -49,7 +49,8 @@ pub(crate) enum Command {
         reply: oneshot::Sender<Result<SendReceipt, SendError>>,
         /// Signalled when the message is durable in the store.
         durable: Option<oneshot::Sender<()>>,
-        /// Written in the same transaction as the message, and only if the outbox accepts it.
+        /// Additional records to write in the same transaction as the message. They are written
+        /// only if the outbox accepts the message.
         records: Vec<Record>,
     },
     /// Takes a message out of the outbox if it was never sent. Replies whether it did.
@@ -431,8 +432,9 @@ impl ClientTask {
     /// Writes this iteration's records to the store. This precedes all actions, so nothing leaves
     /// the client that the store does not reflect.
     async fn persist(&mut self) {
-        // Loop, because handling a conflict or dropping a relation produces more records to write.
-        // Those records cannot cause another conflict.
+        // Writing the records can produce more records: when the store reports a conflicting
+        // message, or when an obsolete edit or reaction is dropped from the outbox. So loop until
+        // none are left. The additional records cannot cause another conflict.
         loop {
             if let Err(error) = self.core.record_secrets() {
                 self.store_writer.discard();

@@ -10,8 +10,10 @@ use crate::search::StoredQuery;
 use crate::store::{Store, StoreError, StoredConversation, StoredPage};
 use crate::{EncryptionStatus, relations};
 
-/// Relations do not count towards a page's limit, so a page that contains some is read again with
-/// more messages. This is the minimum number of extra messages.
+/// The minimum number of extra messages to read when a page is read again.
+///
+/// Encrypted edits and reactions do not count towards a page's limit, so a page that contains some
+/// falls short and is read again with more messages.
 const REREAD_MESSAGES_MIN: usize = 16;
 
 /// A page of messages, together with the edits and reactions (relations) that target them.
@@ -114,8 +116,8 @@ pub(crate) fn message(
     Ok(page.messages.pop().filter(|stored| stored.seq == id.seq.0))
 }
 
-/// Returns the stored relation `id` and the change that it makes, if it is valid and its target is
-/// stored.
+/// Reads the encrypted edit or reaction `id` from the store, and returns it with the change that it
+/// makes to its target message. Returns `None` if it is invalid or its target is not stored.
 pub(crate) fn change(
     store: &mut dyn Store,
     id: chat::CanonicalId,
@@ -177,8 +179,8 @@ pub(crate) fn search(
 ) -> Result<Vec<frames::Message>, StoreError> {
     let is_encrypted =
         |message: &frames::Message| EncryptionStatus::of(message) != EncryptionStatus::Plaintext;
-    // Encryption is permanent, so the newest message shows whether the conversation is encrypted,
-    // unless that message was deleted.
+    // Return early if the conversation is unencrypted. Encryption cannot be turned off, so a newest
+    // message in plaintext proves that. A deleted newest message proves nothing.
     let newest = store.history(conversation, None, 1)?.messages;
     if !newest.iter().any(|it| is_encrypted(it) || encryption_status::is_deleted(it)) {
         return Ok(Vec::new());

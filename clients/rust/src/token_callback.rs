@@ -60,8 +60,8 @@ impl TokenCallback {
 }
 
 impl Credentials {
-    /// Builds credentials from a JWT by asking the cluster for its user and device. If `old` is
-    /// given, they must be the same as in `old`.
+    /// Builds credentials from a JWT, by asking the cluster which user and device the token belongs
+    /// to. If `old` is given, that user and device must be the same as in `old`.
     ///
     /// `rest` must be set up to send `installation` with its requests.
     pub(crate) async fn of_jwt(
@@ -77,17 +77,17 @@ impl Credentials {
         let (Some(device), Some((user, expires_at))) = (device, claims) else {
             return Err(RestError::Unavailable("the token has no session".to_owned()));
         };
-        // The cluster recognises retries by device, so switching to another device could store a
-        // message twice.
+        // Reject a token for another user or device. The cluster recognises a retried message only
+        // if it comes from the same device, so switching devices could store a message twice.
         if old.is_some_and(|old| old.user != user || old.device != device) {
             let detail = "the token callback returned a token of another user or device";
             return Err(RestError::InvalidConfig(detail.to_owned()));
         }
         let refresh_token = String::new();
         let expires_at = Some(expires_at);
-        // A cluster of version 0.2 ignores the installation id, and so reports a device that is not
-        // derived from it. Drop the id in that case: if the client kept sending it, the device
-        // would change when the cluster is upgraded.
+        // Keep the installation id only if the cluster derived the device from it. A cluster of
+        // version 0.2 ignores the id and reports an unrelated device. If the client kept sending
+        // the id, its device would change when that cluster is upgraded.
         let installation_id = installation.filter(|id| id.device(&user) == device).cloned();
         Ok(Credentials { user, device, access_token, refresh_token, expires_at, installation_id })
     }

@@ -87,8 +87,8 @@ impl Client {
     /// An [`IdentityError`] if the cluster cannot be asked, or has not accepted the device's keys.
     pub async fn identity_status(&self) -> Result<IdentityStatus, IdentityError> {
         self.read_devices(&self.user).await?;
-        // Wait until the key package is published. Other devices accept this device's approval
-        // code, or its approval, only once they can see it in the published key package.
+        // Wait until this device's key package is published. Other devices check the published key
+        // package before they accept this device's approval code or treat it as approved.
         self.wait_until_published().await?;
         self.require_keys(|keys| keys.trust().status()).await
     }
@@ -189,9 +189,9 @@ impl Client {
 
     /// Returns the verification state of `member` in the conversation.
     ///
-    /// That state alone is not enough to show the conversation as verified. Do so only if, in
-    /// addition, nobody [pauses](Client::paused_by) it and no [warning](Client::device_warnings)
-    /// names this client's own user.
+    /// This state alone is not enough to show the conversation as verified. The application must
+    /// also check that nobody [pauses](Client::paused_by) sending in it, and that no
+    /// [warning](Client::device_warnings) names this client's own user.
     ///
     /// # Errors
     /// [`RequestError::Stopped`] if the client has stopped.
@@ -200,7 +200,8 @@ impl Client {
         to: &Recipient,
         member: &UserId,
     ) -> Result<Verification, RequestError> {
-        // This starts the lookup of devices that are not known to be approved.
+        // As a side effect, `is_encrypted` starts a lookup of the conversation's devices that are
+        // not known to be approved.
         self.is_encrypted(to).await?;
         let conversation = to.conversation(&self.user);
         let member = member.clone();
@@ -220,13 +221,14 @@ impl Client {
         Ok(users.unwrap_or_default())
     }
 
-    /// Returns the unapproved devices that have been in a verified conversation, claiming to belong
-    /// to a verified contact or to this user.
+    /// Returns the current warnings. Each names an unapproved device that has been in a verified
+    /// conversation, and that claims to belong to a verified contact or to this user.
     ///
     /// At most 16 are returned for each user. These devices may have sent messages.
     ///
-    /// A warning ends when the device turns out to be approved, or when the user dismisses it, or
-    /// verifies or unverifies the contact. Removing the device does not end it.
+    /// A warning ends when the device turns out to be approved, when the user dismisses the
+    /// warning, or when the user verifies or unverifies the contact. Removing the device does not
+    /// end it.
     ///
     /// # Errors
     /// [`RequestError::Stopped`] if the client has stopped.

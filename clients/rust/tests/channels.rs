@@ -190,8 +190,9 @@ async fn delivery_skips_to_the_head_and_only_read_markers_are_confirmed() {
     let cursors = fixture.client.confirm(channel(), Seq(901), false).await.expect("confirmed");
     assert_eq!(cursors.delivered, Seq(901));
 
-    // If the client sent a history read or any other confirmation, that would arrive before the
-    // read marker and fail the test.
+    // Check that the client sends nothing by itself: wait, then mark the channel as read, and
+    // expect that confirmation as the next request. A history read or any other confirmation would
+    // arrive first and fail the test.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let client = fixture.client.clone();
     tokio::spawn(async move { client.confirm(channel(), Seq(901), true).await });

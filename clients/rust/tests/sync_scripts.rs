@@ -184,8 +184,8 @@ struct Screen {
 }
 
 impl Screen {
-    /// Applies the pending updates. This is only called when a script inspects the screen, so it
-    /// also tests a slow listener.
+    /// Applies the pending timeline updates. This is only called when a script inspects the screen,
+    /// so updates pile up in between, as they would for a slow listener.
     fn refresh(&mut self) -> &Screen {
         while let Some(Some(update)) = self.updates.next().now_or_never() {
             update.diffs.into_iter().for_each(|diff| diff.apply(&mut self.items));

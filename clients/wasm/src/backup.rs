@@ -11,7 +11,8 @@ use wasm_bindgen::prelude::*;
 use crate::device::Device;
 use crate::values::{Result, Signer, failure, from_js, refusal, to_js};
 
-/// The id of the backup to which the identities were uploaded.
+/// The name of the keyring entry that records the id of the backup to which the identities were
+/// uploaded.
 const BACKUP_ID_ENTRY: &str = "backup-id";
 
 #[derive(Serialize, Deserialize)]

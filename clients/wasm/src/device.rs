@@ -103,8 +103,8 @@ impl Device {
     pub fn load(&mut self, id: &str, rows: JsValue) -> Result<()> {
         let id = self.touch(id)?;
         self.source.lock().conversations.insert(id, secrets(rows)?);
-        // Any query about the conversation makes the keyring load the staged secrets. The result is
-        // not needed.
+        // Make the keyring load the secrets that were just added to `source`. Any query about the
+        // conversation does that, so the result of this one is not needed.
         self.keys.has_keys(id);
         Ok(())
     }

@@ -100,8 +100,8 @@ impl Device {
         if let KeyRequest::FetchGroupInfo(id) | KeyRequest::FetchRoster(id, ..) = &request {
             self.touch_id(*id);
         }
-        // Parsing can fail, because the node controls not only the values in the response but also
-        // their types.
+        // Fall back to a default response if parsing fails. It can fail because a node controls not
+        // only the values in the response but also their types.
         let response = from_js::<Response>(response).unwrap_or_default().convert(&request);
         // Ignore an error. If the response is unusable, the keyring repeats the request by itself.
         let _ = self.keys.handle_response(time(now), &request, response);

@@ -75,8 +75,8 @@ impl Peer {
         if self.kind == "group" { (String::new(), self.name) } else { (self.name, String::new()) }
     }
 
-    /// Returns the target of a send. A node may send an invalid name, in which case the target
-    /// addresses nobody.
+    /// Returns the target for sending to this peer. The peer's name comes from a node and may be
+    /// invalid. In that case the target names no user or group, only the conversation `id`.
     pub fn target(&self, id: ConversationId) -> SendTarget {
         let target = if self.kind == "group" {
             GroupId::parse(&self.name).ok().map(SendTarget::Group)

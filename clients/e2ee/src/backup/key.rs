@@ -69,7 +69,8 @@ pub struct ApprovalCode(pub(crate) [u8; ApprovalCode::BYTES]);
 impl ApprovalCode {
     pub(crate) const BYTES: usize = 15;
 
-    /// Returns the key that encrypts the grants for this code. The key's id is the approval id.
+    /// Derives from this code the key that encrypts grants. The id of that key is called the
+    /// approval id.
     pub(crate) fn key(&self) -> BackupKey {
         BackupKey {
             id: hex::encode(hkdf::<16>(&self.0, b"synod device approval v2 id")),

@@ -70,7 +70,8 @@ impl SecretStore {
         bytes
     }
 
-    /// Takes the steps of a review that are due, as a driver does.
+    /// If the keyring has a review of all conversations in progress, passes it the stored
+    /// conversations one by one, as a real client does.
     pub(super) fn review(&self, keys: &mut Keyring) {
         while let Some(review) = keys.due_review() {
             let next = self.rows().keys().map(|(scope, _)| *scope).find(|it| *it > review.after);

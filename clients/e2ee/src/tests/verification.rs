@@ -238,7 +238,8 @@ fn grant_needs_the_code_and_works_once() {
     let guess = ApprovalCode([7; ApprovalCode::BYTES]);
     assert_eq!(world.grant(ben, &guess), Err(IdentityError::WrongCode));
     assert_eq!(world.grant(extra, &code), Err(IdentityError::NotApproved));
-    // The extra device copies the approval id, and offers an identity of its own.
+    // The device `extra` copies the tablet's approval id, and publishes forged grants that offer an
+    // identity of its own.
     let identity = OwnIdentity::generate(5000).to_entry().encode_to_vec();
     let grants = vec![
         guess.key().encrypt(&user("ben"), "grant", [0; 12], &identity).into(),
@@ -420,7 +421,8 @@ fn reset_ends_earlier_approvals_and_cannot_be_rolled_back() {
 
 #[test]
 fn node_cannot_add_a_third_user_to_a_direct_conversation() {
-    // Anna has addressed the conversation by ben's name. Ben knows only its id.
+    // Try both users as the victim, because they know different things. Anna has addressed the
+    // conversation by ben's name, while ben knows only the conversation's id.
     for victim in [0, 1] {
         let (mut world, _) = direct();
         let eve = world.add_impostor("eve");
@@ -552,7 +554,8 @@ fn device_polls_only_during_a_pause() {
     assert!(world.serve_request(tablet));
     world.force_join(tablet, None);
     while world.deliver_next(anna) {}
-    // The handshake also makes anna's device look up its own user once.
+    // Second 1 appears twice, because the handshake also makes anna's device look up its own user
+    // once.
     assert_eq!(world.lookup_times(anna, 100), [1, 1, 2, 4, 8, 16, 32, 62, 92]);
     world.approve(ben, tablet);
     world.settle();

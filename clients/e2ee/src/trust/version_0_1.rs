@@ -1,7 +1,8 @@
 //! Reads the verifications that version 0.1 has stored or backed up.
 //!
-//! That version verified single devices, and had no identity keys. So such a verification cannot be
-//! checked any more. It becomes an *outdated* one, which asks the user to verify the contact again.
+//! That version verified single devices, and had no identity keys. Verification is now based on
+//! identity keys, so an old verification cannot be checked any more. It is marked as *outdated*,
+//! and the user is asked to verify the contact again.
 
 use std::collections::BTreeMap;
 

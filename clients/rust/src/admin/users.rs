@@ -38,7 +38,8 @@ impl AdminClient {
         self.rest.fetch_json(self.token.as_deref().unwrap_or_default(), &path).await
     }
 
-    /// Opens a session for a user. A retry after a lost response leaves an unused session.
+    /// Opens a session for a user. If a response is lost, the retry opens a second session, and the
+    /// first one stays unused.
     pub async fn mint_session(
         &self,
         user: &UserId,

@@ -1,4 +1,5 @@
-//! Sends edits and reactions in an encrypted conversation, as messages with a relation.
+//! Sends edits and reactions in an encrypted conversation. Each is sent as a *relation*: an
+//! encrypted message that refers to the message that it changes.
 //!
 //! The cluster cannot validate an encrypted edit or reaction. This module therefore does so, and
 //! refuses any that the other members would ignore.
@@ -24,11 +25,11 @@ pub(super) struct RelationOp {
 }
 
 impl RelationOp {
-    /// Returns `None` if `op` cannot be sent as a relation.
+    /// Converts `op` to a relation. Returns `None` if `op` cannot be sent as one:
     ///
-    /// That is the case for a deletion, which the cluster performs in any conversation. It is also
-    /// the case for an edit of more than the text, which the cluster refuses in an encrypted
-    /// conversation.
+    /// - A deletion or a pin is not a relation. The cluster performs it in any conversation.
+    /// - An edit of more than the text is not a relation either. The cluster refuses such an edit
+    ///   in an encrypted conversation.
     pub(super) fn new(op: &MessageOp) -> Option<RelationOp> {
         let (kind, text) = match op {
             MessageOp::Edit(edit) if edit.metadata.is_empty() => {
@@ -115,8 +116,8 @@ impl Client {
 
     /// If an earlier call with this `change_id` was stored, returns its timestamp.
     ///
-    /// The change must not be encrypted again in that case. That would give a different ciphertext,
-    /// which the cluster refuses as a conflict.
+    /// The caller must then not encrypt the change again. A second encryption would give a
+    /// different ciphertext under the same id, which the cluster refuses as a conflict.
     async fn earlier_attempt(
         &self,
         id: CanonicalId,

@@ -27,9 +27,11 @@ pub(crate) enum Action {
     Dial(ConnectionId, SocketAddr),
     /// Write an encoded frame.
     Write(ConnectionId, Bytes),
-    /// Write a read confirmation. Its single unreadable range covers all messages that may be
-    /// encrypted, so the driver must first remove from that range the messages that the store shows
-    /// to be readable.
+    /// Write a read confirmation.
+    ///
+    /// A confirmation lists the messages that the device could not decrypt. The core fills in a
+    /// single range that covers all messages that may be encrypted. Before writing the frame, the
+    /// driver must remove from that range the messages that the store shows to be readable.
     ConfirmRead(ConnectionId, frames::Confirm),
     /// Close a connection, or cancel its dial. The core will not use it again.
     Close(ConnectionId),
@@ -40,8 +42,8 @@ pub(crate) enum Action {
     Resolve(Vec<String>, AddressSource),
     /// Use these node addresses, in order of preference, for REST requests.
     SetNodes(Vec<SocketAddr>),
-    /// Read the head of each conversation from the store and pass them to
-    /// [`Core::on_heads`](super::Core::on_heads).
+    /// Read from the store the chain head of each conversation (its latest stored message that has
+    /// a hash chain value), and pass these to [`Core::on_heads`](super::Core::on_heads).
     ReadHeads,
     /// Exchange the refresh token for new credentials.
     RefreshToken(Credentials),

@@ -29,7 +29,7 @@ pub(super) struct ChangeTracker {
 struct ChangeState {
     /// The number of the last change that was delivered to the application.
     delivered: u64,
-    /// Changes that are waiting for a gap in the messages to be filled.
+    /// Changes that are held back until the missing messages before them have arrived.
     buffered: BTreeMap<u64, frames::Change>,
     /// The buffer overflowed. Further changes are dropped until the next connection resends them.
     overflowed: bool,
@@ -80,8 +80,11 @@ impl ChangeTracker {
         self.conversations.get(&conversation).map_or(0, |state| state.delivered) < number
     }
 
-    /// Makes delivery of a channel's changes continue after change `number`, skipping any missing
-    /// changes up to that number. The position moves backwards only if `rewind` is set.
+    /// Skips ahead in a channel's changes, so that delivery continues after change `number`.
+    /// Missing changes up to that number are not delivered.
+    ///
+    /// If later changes were already delivered, delivery goes back to `number` only if `rewind` is
+    /// set.
     pub(super) fn start_after(&mut self, conversation: ConversationId, number: u64, rewind: bool) {
         let state = self.conversations.entry(conversation).or_default();
         let start = if rewind { number } else { number.max(state.delivered) };
@@ -118,7 +121,8 @@ impl ChangeTracker {
         self.buffered.iter().copied().collect()
     }
 
-    /// Delivers a conversation's buffered changes, once its gap has been filled.
+    /// Delivers a conversation's buffered changes, once the missing messages before them have
+    /// arrived.
     pub(super) fn release(
         &mut self,
         conversation: ConversationId,

@@ -1,9 +1,11 @@
 //! Sends this device's delivery and read confirmations to the cluster.
 //!
 //! Confirmations are cumulative, so only the highest is sent, and at most one per conversation is
-//! in flight. A node may skip a long backlog instead of delivering it. Since a delivery
-//! confirmation covers all earlier messages, it must stop before any such skipped messages. Only a
-//! read confirmation may go past them.
+//! in flight.
+//!
+//! A node may skip a long backlog of messages instead of delivering it. A delivery confirmation
+//! must stop before such a skipped range, because it would otherwise cover messages that never
+//! arrived. Only a read confirmation may go past a skipped range.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -78,7 +80,7 @@ impl ConfirmationTracker {
         self.unpersisted_skips.insert(conversation);
     }
 
-    /// Shrinks the skipped ranges, now that these messages have arrived in a frame.
+    /// Shrinks the skipped ranges by `messages`, which have now arrived in a frame.
     pub(super) fn on_fetched(&mut self, messages: &[frames::Message]) {
         let runs = messages.chunk_by(|earlier, later| {
             earlier.conversation == later.conversation && earlier.seq + 1 == later.seq

@@ -60,7 +60,8 @@ pub(super) struct Connection {
     /// The end of a grace period in which one side of the connection cannot read. Silence and
     /// missing responses before this time do not count against the node.
     grace_until: Duration,
-    /// The grace period that this connection was given at its start, in case the link is just slow.
+    /// The grace period that this connection was given at its start. The previous connection may
+    /// have fallen silent only because the link is slow, so its replacement gets more time.
     ///
     /// It is `None` if this connection did not replace a silent one. It is zero for the first
     /// replacement, and grows if the replacements fall silent too.
@@ -70,10 +71,11 @@ pub(super) struct Connection {
     progress_at: Option<Duration>,
     /// Unanswered requests by tag, with their send time. Tags increase, so the first is the oldest.
     in_flight: BTreeMap<u64, (RequestKind, Duration)>,
-    /// Changes that arrived while history requests were in flight, kept so that they can be applied
-    /// to the requested pages.
+    /// Changes, such as edits, that arrived while history requests were in flight. They are kept so
+    /// that they can be applied to the requested pages when those arrive.
     ///
-    /// Each is paired with the tag of the newest history request that was in flight at the time.
+    /// Each change is paired with the tag of the newest history request that was in flight at the
+    /// time.
     overtaking: Vec<(u64, frames::Change)>,
 }
 
@@ -110,12 +112,13 @@ pub(super) struct ConnectionSet {
     failing_over: bool,
     next_failover_at: Duration,
     failover_backoff: Duration,
-    /// When a node last sent `GoAway`. `None` if a message has been stored since.
+    /// When a node last sent `GoAway`. Reset to `None` once the cluster has stored a message from
+    /// this client.
     sent_away_at: Option<Duration>,
     /// The time at which the client gives up a failover that a `GoAway` started.
     search_ends_at: Option<Duration>,
-    /// The time until which a failover that a `GoAway` started waits for the host names in that
-    /// frame to be resolved.
+    /// A `GoAway` frame may list host names. The failover that it starts waits until this time for
+    /// those names to be resolved.
     lookup_ends_at: Duration,
     /// The minimum pause before dialling again if the current round over all nodes fails.
     round_delay_min: Duration,
@@ -372,10 +375,10 @@ impl ConnectionSet {
             self.advertised = advertised;
             self.rebuild_dial_order();
         }
-        // Make the first listed node the next one to dial. A node lists the other nodes in a
-        // different order for different clients, so that they spread out when it fails. If each
-        // client instead moved on to the next node in its own list, they would all overload the
-        // same node.
+        // Dial next the first node in `others` that is also a configured address. The current node
+        // lists the other nodes in a different order for each client, so that its clients spread
+        // out if it fails. If each client instead moved on to the next node in its own list, they
+        // would all overload the same node.
         let index_of = |address| self.nodes.iter().position(|node| Some(*node) == address);
         let after_current = index_of(current).map(|at| (at + 1) % self.nodes.len());
         self.next_node =
@@ -383,11 +386,11 @@ impl ConnectionSet {
         changed
     }
 
-    /// Rebuilds the dialling order.
+    /// Rebuilds the order in which nodes are dialled.
     ///
-    /// Configured addresses come before advertised ones, because they may be reachable from
-    /// networks where the advertised ones are not. This applies only while the cluster advertises
-    /// at least one of the configured addresses.
+    /// If the cluster advertises at least one of the configured addresses, the configured addresses
+    /// come before the advertised ones. They may be reachable from networks where the advertised
+    /// ones are not. Otherwise the advertised addresses come first.
     fn rebuild_dial_order(&mut self) {
         let prefer_configured = self.advertised.iter().any(|node| self.configured.contains(node));
         let (next, last) = if prefer_configured {
@@ -459,8 +462,8 @@ impl ConnectionSet {
 
     /// Returns when to dial a second candidate because the first is too slow.
     ///
-    /// The first candidate's node may be dead, or may have just started and still be catching up.
-    /// The first candidate therefore stays open.
+    /// The first candidate stays open. Its node may be dead, but it may also have just started and
+    /// still be catching up.
     fn second_candidate_at(&self) -> Option<Duration> {
         let [active, candidate] = self.connections.as_slice() else { return None };
         let timeout = match candidate.phase {

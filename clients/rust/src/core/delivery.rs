@@ -4,9 +4,10 @@
 //! arrives early is buffered; if the gap before it does not close within a short grace period, the
 //! missing messages are read from history.
 //!
-//! A node does not echo a message on the connection that sent it, but does deliver it to later
-//! connections of the same device until it is confirmed. The device's own messages fill their seqs
-//! but are not passed to the application, which already has their receipts.
+//! A node does not echo a message on the connection that sent it. It does deliver the message to
+//! later connections of the same device, until the device confirms it. The device's own messages
+//! count as received, so they leave no gap. They are not passed to the application, which already
+//! got a receipt for each send.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -94,8 +95,9 @@ impl DeliveryTracker {
         received.unwrap_or(0) < seq.0
     }
 
-    /// Continues delivery after `seq`, skipping any missing messages up to it. The position moves
-    /// backwards only if `rewind` is set.
+    /// Skips ahead, so that delivery continues after `seq`. Missing messages up to `seq` are not
+    /// delivered. If later messages were already received, delivery goes back to `seq` only if
+    /// `rewind` is set.
     pub(super) fn start_after(
         &mut self,
         conversation: ConversationId,
@@ -125,9 +127,10 @@ impl DeliveryTracker {
         let is_own = message.device == self.own_device.0;
         let can_add_gap = self.gaps.len() < GAPS_MAX;
         let state = self.conversations.entry(conversation).or_default();
-        // The node starts delivering after the device's cursor, so the first message shows where
-        // delivery starts. If the user was removed and added back, that cursor may be behind what
-        // the application has already received. So never start before `last_delivered`.
+        // If it is not yet known where delivery starts, derive that from this first message,
+        // because the node starts right after the device's cursor. If the user was removed and
+        // added back, that cursor may be behind what the application has already received. So never
+        // start before `last_delivered`.
         let start = seq.saturating_sub(1).max(state.last_delivered);
         let received = *state.received.get_or_insert(start);
         if seq <= received {
@@ -315,8 +318,9 @@ impl DeliveryTracker {
             gap.state = if state.received > before {
                 FetchState::Ready
             } else {
-                // The page did not narrow the gap. This node is behind the node that delivered the
-                // message after the gap, so retry after a backoff.
+                // The page did not narrow the gap, so the node that answered does not have the
+                // missing messages yet. It lags behind the node that delivered the message after
+                // the gap. Retry after a backoff.
                 let retry_after_ms = page.problem.map_or(0, |problem| problem.retry_after_ms);
                 let delay = jitter.backoff(gap.attempts, Duration::from_millis(retry_after_ms));
                 FetchState::Backoff(now + delay)

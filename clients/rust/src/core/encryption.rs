@@ -1,8 +1,11 @@
 //! Connects the core to the device's MLS keys.
 //!
 //! In an encrypted conversation, outgoing messages are encrypted just before they are written, and
-//! incoming ones are decrypted before they are delivered. The REST requests that key management
-//! needs become actions, and its handshakes go to the front of the conversation's send queue.
+//! incoming ones are decrypted before they are delivered.
+//!
+//! Key management needs REST requests, which this module turns into actions for the driver. It also
+//! needs handshakes (the messages that change the keys), which go to the front of the
+//! conversation's send queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,8 +38,9 @@ const KEY_PACKAGE_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 #[derive(Debug, Default)]
 pub(super) struct EncryptionState {
     keys: Option<Keyring>,
-    /// Whether the connection has delivered its backlog. After that, the backlog cannot bring any
-    /// missing keys, so the device must request them.
+    /// Whether the connection has delivered all the messages that the device had missed. Until
+    /// then, those messages may still bring missing keys. Afterwards, the device must request any
+    /// keys that it lacks.
     caught_up: bool,
     /// The conversations that the client reads from history up to their end, instead of waiting for
     /// this connection to deliver their backlog.
@@ -55,15 +59,16 @@ pub(super) struct EncryptionState {
     waiters: BTreeMap<Ticket, ConversationId>,
     /// How many items at the front of the incoming queue have been processed.
     processed: usize,
-    /// Incoming messages that were not decrypted now, but whose plaintext may be in the store.
+    /// Incoming messages that this client did not decrypt on arrival, but whose plaintext may be in
+    /// the store.
     ///
-    /// Either they were decrypted before, or they cannot be decrypted and may have been restored
-    /// from the key backup.
+    /// Either they were decrypted at an earlier time, or they cannot be decrypted and may have been
+    /// restored from the key backup.
     undecrypted: Vec<CanonicalId>,
     /// Edits and reactions that were just received or sent, and have no change event yet.
     new_relations: Vec<CanonicalId>,
-    /// For each paused send queue, the contacts that it was waiting for when the pause was
-    /// reported.
+    /// The send queues whose pause has been reported to the application. Each maps to the contacts
+    /// whose verification or device approval the queue was waiting for at that time.
     paused: BTreeMap<ConversationId, Vec<UserId>>,
 }
 
@@ -93,8 +98,8 @@ impl EncryptionState {
         self.keys.as_ref().and_then(|keys| keys.is_encrypted(conversation)) == Some(true)
     }
 
-    /// Updates the approval status of a message's signer, just before the application gets the
-    /// message.
+    /// Updates whether the device that signed `message` counts as approved by its user. Called just
+    /// before the application gets the message.
     pub(super) fn recheck(&self, message: &mut frames::Message) {
         if let Some(keys) = &self.keys {
             keys.recheck_message(message);
@@ -244,8 +249,8 @@ impl Core {
     fn fail_waiting_sends(&mut self, now: Duration, id: ConversationId, problem: &Problem) {
         let Some(keys) = &self.encryption.keys else { return };
         let mut tickets = self.outbox.tickets_of(id);
-        // A message that has been sent, encrypted or not, may already be stored, so it must not be
-        // failed.
+        // Skip the messages that have already been sent once, encrypted or not. The cluster may
+        // have stored them, so they must not be reported as failed.
         tickets.retain(|ticket| !is_handshake(*ticket) && !keys.has_ciphertext(id, *ticket));
         for ticket in tickets {
             let completion = self.outbox.refuse(ticket, problem.clone());
@@ -296,7 +301,10 @@ impl Core {
     }
 
     /// For each encrypted conversation that has a message waiting to be sent, starts reading its
-    /// history to the end. That way the message does not wait for the backlog of all other
+    /// history to the end.
+    ///
+    /// The message can be sent only after the device has received the conversation's earlier
+    /// messages. Reading them now means that it does not wait for the backlog of all other
     /// conversations.
     pub(super) fn catch_up_before_sending(&mut self) {
         let encryption = &mut self.encryption;
@@ -437,8 +445,8 @@ impl Core {
             };
             self.encryption.handshakes.insert(ticket, (conversation, message_id));
             self.outbox.push_front(ticket, conversation, request);
-            // The device could not recreate this handshake after a crash, so the state that results
-            // from it must be durable before the handshake is sent.
+            // Sync the store before the handshake is sent. The device could not recreate this
+            // handshake after a crash, so the MLS state that results from it must be durable first.
             self.persistence.needs_sync = true;
         }
         while self.encryption.caught_up && self.encryption.requests.len() < KEY_REQUESTS_MAX {
@@ -460,8 +468,9 @@ impl Core {
             } else if let Some(refusal) = keys.encryption_refusal(*conversation) {
                 Err(EncryptError::Refused(refusal))
             } else if self.channels.contains(*conversation) {
-                // Report the error, but leave the request for encryption in effect. Otherwise a
-                // node could obtain plaintext by claiming that a conversation is a channel.
+                // A channel cannot be encrypted. Report the error, but leave the request for
+                // encryption in effect. If the request were withdrawn, a node could obtain
+                // plaintext by claiming that a conversation is a channel.
                 Err(EncryptError::Channel)
             } else if keys.has_given_up(*conversation) {
                 Err(EncryptError::NoRecipients)
@@ -525,9 +534,9 @@ impl Core {
         let encrypted =
             self.with_keys(|keys| keys.encrypt(conversation, ticket, &request.message_id, body));
         if let Some(body) = encrypted {
-            // The result must be durable before the message is sent. A message key may be used only
-            // once, and a message that was sent as plaintext must be retried as plaintext, even
-            // after a crash.
+            // Sync the store before the message is sent, so that a retry after a crash sends the
+            // same body. A message key may be used only once, and a message that was sent as
+            // plaintext must be retried as plaintext.
             self.persistence.needs_sync = true;
             return Some(SendRequest { body, ..request });
         }
@@ -538,8 +547,8 @@ impl Core {
         None
     }
 
-    /// Returns the messages that queued edits and reactions apply to. The driver passes the deleted
-    /// ones to [`Core::drop_relations`].
+    /// Returns the messages that the queued edits and reactions apply to. The driver checks which
+    /// of these messages have been deleted, and passes those to [`Core::drop_relations`].
     pub(crate) fn relation_targets(&self) -> BTreeSet<CanonicalId> {
         self.outbox.relation_targets().values().copied().collect()
     }
@@ -547,9 +556,9 @@ impl Core {
     /// Fails the unsent edits and reactions of a deleted message, and returns whether there were
     /// any.
     ///
-    /// The client must do this itself, because the cluster cannot see the target of an encrypted
-    /// edit or reaction and so cannot refuse it. An edit that was sent would give the members the
-    /// text of a deleted message.
+    /// The client must do this itself. The cluster cannot see the target of an encrypted edit or
+    /// reaction, and so cannot refuse it. If such an edit were sent, the members would get the text
+    /// of a deleted message.
     pub(crate) fn drop_relations(&mut self, now: Duration, deleted: CanonicalId) -> bool {
         let keys = self.encryption.keys.as_ref();
         let mut tickets = Vec::new();
@@ -704,8 +713,9 @@ impl Core {
             match keys.receive(now, message) {
                 Received::Plaintext => continue,
                 Received::RewrittenPlaintext => {
-                    // Remove the content only from the event for the application. The store keeps
-                    // the message as history.
+                    // The message is plaintext from a rewritten history, so it must not be shown as
+                    // new. Remove the content only from the event for the application. The store
+                    // keeps the message as history.
                     let reason = UnreadableReason::UnexpectedPlaintext;
                     message.body = Some(encryption_status::unreadable_body(0, reason));
                     encryption_status::clear_edits_and_reactions(message);

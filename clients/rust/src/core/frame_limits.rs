@@ -55,8 +55,8 @@ pub(crate) fn has_valid_counters(frame: &ServerFrame) -> bool {
 }
 
 fn is_valid_message(message: &frames::Message) -> bool {
-    // Seq 0 is rejected, because it would appear to precede the start of encryption in every
-    // conversation.
+    // Reject seq 0. It precedes the start of encryption in every conversation, so a plaintext
+    // message with that seq would always look legitimate.
     (1..=COUNTER_MAX).contains(&message.seq)
         && message.state.as_ref().is_none_or(|state| state.edits <= EDIT_COUNTER_MAX)
 }

@@ -207,8 +207,8 @@ impl Core {
         self.flush(now);
     }
 
-    /// Emits [`ClientEvent::CaughtUp`] once no message of the backlog is waiting for a gap to be
-    /// filled.
+    /// Emits [`ClientEvent::CaughtUp`] after the node has sent the whole backlog, but only once no
+    /// conversation has a gap (missing messages).
     ///
     /// A gap arises if the device's cursor in the cluster is ahead of what the local store has. If
     /// the connection has been replaced in the meantime, no event is emitted until the new
@@ -311,8 +311,9 @@ impl Core {
         };
         // The request has only a name, which can be that of a user or of a group. Normally the
         // node's answer says which. But if the direct conversation or the group of that name is
-        // known to be encrypted, expect that conversation. Otherwise a node could answer with the
-        // plaintext of an invented conversation of the other kind.
+        // known to be encrypted, expect the page to be from that conversation. Otherwise a node
+        // could, for example, answer a request for an encrypted direct conversation with plaintext
+        // from an invented group of the same name.
         let me = &self.session.credentials().user;
         let direct = conversation_ids::direct_conversation(me, name)?;
         let group = conversation_ids::group_conversation(name)?;
@@ -339,8 +340,8 @@ impl Core {
                 }
             }
         }
-        // Sanitize last, because a forged edit could put text into a message whose text must be
-        // hidden.
+        // Sanitize after the changes have been applied. In the other order, a forged edit could put
+        // text back into a message whose text must be hidden.
         self.sanitize_frame(frame);
     }
 
@@ -473,9 +474,9 @@ impl Core {
                 self.connections.reset_failover_backoff();
                 let reported = ConversationId::from_bytes(&sent.conversation).ok();
                 if let Some(conversation) = self.outbox.conversation_of(ticket).or(reported) {
-                    // The first message of a conversation has no earlier messages that could be
-                    // undelivered, so treat it as contiguous. Older nodes do not set the
-                    // `contiguous` flag for it.
+                    // `contiguous` means that the node has no earlier messages left to deliver.
+                    // That is always true for the first message of a conversation, but older nodes
+                    // do not set the flag for it.
                     let caught_up = stored.contiguous || stored.seq == 1 && !stored.duplicate;
                     let caught_up = caught_up && is_active && !self.confirmations_suspended();
                     let seq = Seq(stored.seq);
@@ -695,8 +696,11 @@ impl Core {
         }
     }
 
-    /// Builds a `Confirm` frame. A read confirmation lists as unreadable all newly read messages
-    /// that may be encrypted. The driver then removes the readable ones from that range.
+    /// Builds a `Confirm` frame.
+    ///
+    /// In a read confirmation, the range of unreadable messages at first covers all newly read
+    /// messages that may be encrypted. The driver then removes from that range the messages that
+    /// the device can read.
     fn confirm_frame(
         &self,
         tag: u64,

@@ -1,12 +1,13 @@
-//! Handles heads. A node sends a head, which gives a conversation's latest seq, instead of the
-//! messages up to that seq. Delivery then starts or continues after that seq.
+//! Handles heads. A *head* gives a conversation's latest seq, and a node sends it instead of the
+//! messages up to that seq.
 //!
-//! The core moves its position to the head and tells the application, which reads as much of the
-//! earlier history as it needs. A node announces heads in two cases:
+//! The core then continues delivery after the head's seq, and tells the application. The
+//! application reads as much of the earlier history as it needs. A node sends heads in two cases:
 //!
-//! - In a channel, always. A channel has no delivery cursors, so only read markers are confirmed.
-//! - In place of a long backlog, if the client asks for that. The device's cursor stays before the
-//!   skipped messages until they are fetched or marked as read.
+//! - In a channel, always. A channel has no delivery cursors, so the client confirms only what the
+//!   user has read.
+//! - In place of a long backlog of messages, if the client asks for that. The device's delivery
+//!   cursor stays before the skipped messages until they are fetched or marked as read.
 
 use std::collections::BTreeMap;
 
@@ -22,11 +23,11 @@ use crate::{ChannelHead, ClientEvent, Cursors, SendReceipt};
 pub(super) struct ChannelSet {
     /// The last seq in each channel's latest head.
     heads: BTreeMap<ConversationId, Seq>,
-    /// Whether a head may move the client's position backwards.
+    /// Whether a head may move the client's position in a channel backwards.
     ///
-    /// True if the active connection was not resumed, because the cluster may then have been
-    /// restored from a backup. On a resumed connection, a head behind the client's position comes
-    /// from a lagging node.
+    /// True if the node could not resume the previous connection, because the cluster may then have
+    /// been restored from a backup. On a resumed connection, a head behind the client's position
+    /// only means that the node lags.
     pub(super) may_rewind: bool,
 }
 
@@ -45,8 +46,9 @@ impl Core {
         for head in heads {
             let Ok(conversation) = ConversationId::from_bytes(&head.conversation) else { continue };
             let last_seq = Seq(head.last_seq);
-            // Ignore the head if the conversation's messages must all arrive in order. The next
-            // message then reveals a gap, which is filled from history.
+            // Ignore the head unless messages may be skipped: the client must have `skip_backlog`
+            // set, and the conversation must not be encrypted. If the head is ignored, the next
+            // message reveals a gap, which is filled from history.
             let may_skip = self.skip_backlog && !self.encryption.is_encrypted(conversation);
             if !may_skip || !self.delivery.is_behind(conversation, last_seq) {
                 continue;
@@ -96,11 +98,11 @@ impl Core {
         self.complete_all(completions);
     }
 
-    /// Fetches a channel post of this device into the store again, if the post's seq is at or
+    /// Fetches a post that this device sent to a channel into the store again, if its seq is at or
     /// before the channel's head.
     ///
-    /// Such a post was stored by an earlier attempt to send it. It may have been edited or deleted
-    /// since, and the node does not send those changes.
+    /// A seq that low means that an earlier attempt to send the post had already stored it. The
+    /// post may have been edited or deleted since, and the node does not send those changes.
     pub(super) fn refetch_if_before_head(&mut self, receipt: &SendReceipt) {
         let head = self.channels.heads.get(&receipt.conversation);
         if self.persistence.enabled && head.is_some_and(|head| receipt.seq <= *head) {

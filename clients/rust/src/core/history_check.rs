@@ -1,12 +1,13 @@
 //! Checks that the locally stored history still matches the cluster's.
 //!
-//! A node sets `reset` if it cannot resume the device, because the resume token is too old or a new
-//! history epoch has started. The cluster may then have been restored from a backup or recovered
-//! from a single node, so the latest messages may be lost and their seqs reused.
+//! A node sets the `reset` flag in its `Welcome` if it cannot resume the device's previous
+//! connection. That happens if the resume token is too old, or if a new history epoch has started.
+//! The cluster may then have been restored from a backup or recovered from a single node, so the
+//! latest messages may be lost and their seqs reused.
 //!
-//! For each conversation, the last stored chain hash, which covers all earlier messages, is
-//! compared with the cluster's. A conversation that differs is discarded and refetched, newest page
-//! first. Two histories are never mixed.
+//! For each conversation, the client compares its last stored chain hash with the cluster's. That
+//! hash covers all earlier messages. A conversation that differs is discarded and refetched, newest
+//! page first. Two histories are never mixed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -87,8 +88,8 @@ impl HistoryCheck {
         self.queue.push_back((conversation, step));
     }
 
-    /// Whether all comparisons have finished. The client sends no confirmations until then, because
-    /// its seqs may refer to a history that the cluster no longer has.
+    /// Whether all comparisons have finished. Until then the client sends no confirmations, because
+    /// the seqs that it would confirm may refer to a history that the cluster no longer has.
     pub(super) fn is_verified(&self) -> bool {
         let is_comparison = |step: &CheckStep| matches!(step, CheckStep::CompareHead(_));
         let steps = self.queue.iter().chain(self.in_flight.values());

@@ -8,15 +8,15 @@ pub(super) const OUTBOX_MAX: usize = 4096;
 /// Maximum number of in-flight messages per conversation. Enough for 1,000 messages per second at a
 /// round-trip time of 50 ms.
 pub(super) const PIPELINE_MAX: usize = 64;
-/// Maximum number of concurrent requests of the history check. Half of the concurrent history reads
-/// that a node allows per connection.
+/// Maximum number of requests that the history check has in flight. This is half the number of
+/// concurrent history reads that a node allows per connection.
 pub(super) const HISTORY_CHECKS_MAX: usize = 4;
 /// Number of pages that are refetched for a discarded conversation. Older ones are read on demand.
 pub(super) const REFILL_PAGES: u32 = 10;
 /// Minimum time between two rounds of confirmations, for a client with a store.
 ///
-/// Each round needs an fsync, and one fsync per message would be too many. The delay is too short
-/// for a user to notice.
+/// Each round needs an fsync of the store. Without this interval there would be one fsync per
+/// message, which is too many. The delay is too short for a user to notice.
 pub(super) const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of pending history reads of the application.
 pub(super) const READS_MAX: usize = 64;
@@ -39,11 +39,12 @@ pub(super) const WATCH_RETRY_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of seqs of the device's own messages that are remembered per conversation. A seq
 /// is remembered until all earlier messages have been received.
 pub(super) const OWN_SEQS_MAX: usize = 1024;
-/// After this many consecutive messages of its own, the device confirms them even though it has
-/// received nothing.
+/// Once the device has sent this many messages in a row, it confirms their delivery to itself, even
+/// though it has received nothing in between.
 ///
-/// A node sends all unconfirmed messages to each new connection. One page of them is cheap, but a
-/// bot's output of a whole day would slow down both the node and the bot.
+/// A node sends all unconfirmed messages, including the device's own, to each new connection. One
+/// page of them is cheap, but a bot's output of a whole day would slow down both the node and the
+/// bot.
 pub(super) const OWN_UNCONFIRMED_MAX: u64 = 100;
 /// Maximum number of confirmations whose result the application is waiting for.
 pub(super) const CONFIRM_TICKETS_MAX: usize = 4096;
@@ -83,8 +84,8 @@ pub(super) const FAILOVER_BACKOFF_MAX: Duration = Duration::from_secs(16);
 /// If a `GoAway` arrives within this time of the previous one, the client suspects that no node can
 /// serve it.
 pub(super) const GO_AWAY_SERIES: Duration = Duration::from_secs(10);
-/// After a `GoAway` that follows another within `GO_AWAY_SERIES`, the client waits between half and
-/// all of this time before it moves to another node.
+/// The longest time that the client waits before it moves to another node, after a `GoAway` that
+/// follows another within `GO_AWAY_SERIES`. The actual wait is between half and all of this time.
 ///
 /// A node closes the connection five seconds after `GoAway`.
 pub(super) const GO_AWAY_DELAY: Duration = Duration::from_secs(5);
@@ -96,15 +97,19 @@ pub(super) const GO_AWAY_SEARCH: Duration = Duration::from_secs(10);
 /// How long the client waits for the lookup of the host names in a `GoAway`, before it dials a node
 /// that it already knows instead.
 pub(super) const GO_AWAY_LOOKUP_WAIT: Duration = Duration::from_millis(100);
-/// If a replacement connection falls silent within this time after its grace period, a large frame
-/// is probably being sent over a slow link. Failing over again would restart that transfer.
+/// The time window for detecting a slow link. It begins when a replacement connection's grace
+/// period ends.
+///
+/// If the connection falls silent within this window, a large frame is probably being sent over a
+/// slow link. Failing over again would restart that transfer.
 pub(super) const SLOW_LINK_WINDOW: Duration = Duration::from_secs(5);
 /// First grace period on a suspected slow link. During a grace period, silence does not cause a
 /// failover. The period quadruples with each further failover.
 ///
 /// A dead node is still detected by the transport's keep-alive, which sees partial frames.
 pub(super) const SLOW_LINK_GRACE_MIN: Duration = Duration::from_secs(1);
-/// Upper bound of that grace period. It allows for a history page at 64 kbit/s.
+/// Upper bound of the grace period on a suspected slow link. It allows for a history page at 64
+/// kbit/s.
 pub(super) const SLOW_LINK_GRACE_MAX: Duration = Duration::from_secs(64);
 /// Added to [`SILENCE_TIMEOUT`] and [`STALL_TIMEOUT`] during a slow transfer.
 ///

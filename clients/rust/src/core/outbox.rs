@@ -6,18 +6,18 @@
 //! that the node assigns. The cluster deduplicates an unnumbered message by its id, so nothing is
 //! stored twice.
 //!
-//! Numbers alone do not keep messages in order across a restart of the client: attempts of the
-//! earlier run may still be in flight with the numbers that the later run is about to use. So every
-//! attempt also names its predecessor, and the cluster stores it directly after that message or not
-//! at all.
+//! Numbers alone do not keep messages in order across a restart of the client. Attempts from before
+//! the restart may still be in flight, with the numbers that the restarted client is about to use.
+//! So every attempt also names its predecessor (the device's previous message). The cluster stores
+//! the message only if that predecessor is the device's last stored message.
 //!
-//! If a send times out while its outcome is unknown, the caller gets that error, but the message
-//! stays in the queue until it is answered. An attempt may still be in flight on some node, and
-//! later messages must not overtake it.
+//! If a send times out while its outcome is unknown, the caller gets an error. The message
+//! nevertheless stays in the queue until the cluster answers, because an attempt may still be in
+//! flight on some node, and later messages must not overtake it.
 //!
 //! For the same reason, some refusals are not final at once. If the cause of a refusal can go away
 //! (such as "not a member"), an earlier unanswered attempt may still succeed. The message is
-//! retried until that is no longer possible.
+//! retried until no earlier attempt can succeed any more.
 
 mod keys;
 mod queue;
@@ -43,8 +43,8 @@ pub(super) struct Outbox {
     /// Whether this is the only process that uses the device's order numbers.
     exclusive_sender: bool,
     queues: BTreeMap<ConversationId, SendQueue>,
-    /// The conversation and deadline of each message. Without a deadline, it is retried until it is
-    /// answered.
+    /// The conversation and deadline of each message. A message without a deadline is retried until
+    /// the cluster answers.
     tickets: BTreeMap<Ticket, (ConversationId, Option<Duration>)>,
     /// Queues that may have a message to write.
     dirty: BTreeSet<ConversationId>,
@@ -316,10 +316,10 @@ impl Outbox {
         let queue = self.queues.get(&self.conversation_of(ticket)?)?;
         let position = queue.sends.iter().position(|send| send.ticket == ticket)?;
         let send = &queue.sends[position];
-        // Check whether an earlier run may have sent the message. That run would have persisted the
-        // message's order number before sending it, so a message without a number was not sent. The
-        // exception is the first message of a queue, which is sent without a number while the
-        // numbering is unknown.
+        // Check whether the client may have sent the message before it was restarted. It would have
+        // persisted the message's order number before sending, so a message without a number was
+        // not sent. The exception is the first message of a queue, which is sent without a number
+        // while the numbering is unknown.
         let was_written_earlier =
             send.lost_at.is_some() && (send.request.order.is_some() || position == 0);
         if send.unresolved > 0 || was_written_earlier {

@@ -1,5 +1,5 @@
-//! The core's interface to the store: restoring state, emitting records, and recovering from a
-//! rewritten history.
+//! The core's interface to the store. It restores saved state and emits the records to save. It
+//! also recovers when the cluster's history of a conversation no longer matches the stored one.
 //!
 //! The core does no IO. The driver commits the records of each iteration in one transaction before
 //! it performs that iteration's actions.
@@ -44,8 +44,9 @@ impl Core {
             if !self.skip_backlog
                 && let Some(skipped) = stored.skipped.take()
             {
-                // An earlier run let a node skip messages, but this run must see every message.
-                // Move the delivery cursor back to before the skipped ones.
+                // An earlier run of the client allowed the node to skip messages, but this run is
+                // configured to receive every message. Move the delivery cursor back to before the
+                // skipped messages.
                 stored.local.delivered = stored.local.delivered.min(skipped.after);
                 let local = stored.local;
                 self.record(Record::Cursors { conversation, local, confirmed: stored.confirmed });
@@ -80,8 +81,8 @@ impl Core {
         }
     }
 
-    /// If the client has no store, remembers each conversation's newest delivered message for the
-    /// history check.
+    /// Remembers each conversation's newest delivered message, so that the history check can later
+    /// compare it with the cluster's. Does nothing if the client has a store.
     pub(super) fn observe_heads(&mut self, messages: &[proto::frames::Message]) {
         if !self.persistence.enabled {
             messages.iter().for_each(|message| self.history_check.observe(message));
@@ -102,8 +103,9 @@ impl Core {
         self.reconnect_if_invalidated(now);
     }
 
-    /// Clears the set of discarded conversations. This is called for a new connection, on which the
-    /// node delivers everything after the cluster's cursors again.
+    /// Forgets which conversations had their stored history discarded. This is called for each new
+    /// connection, because the node then redelivers everything after the cursors that the cluster
+    /// has recorded.
     pub(super) fn clear_invalidated(&mut self) {
         self.persistence.invalidated.clear();
     }
@@ -142,8 +144,11 @@ impl Core {
         self.persistence.invalidated.insert(conversation);
     }
 
-    /// Reconnects once the history check is complete, if a conversation was discarded. The new
-    /// connection redelivers the messages that were wrongly dropped as duplicates.
+    /// Reconnects once the history check is complete, if it discarded a conversation's stored
+    /// history.
+    ///
+    /// The client may have mistaken new messages with reused seqs for duplicates, and the new
+    /// connection redelivers them.
     fn reconnect_if_invalidated(&mut self, now: Duration) {
         if self.persistence.invalidated.is_empty() || !self.history_check.is_verified() {
             return;
@@ -182,10 +187,12 @@ impl Core {
         (pending && !blocked).then_some(self.persistence.next_confirm_at)
     }
 
-    /// Whether confirmations are suspended because the stored history may be out of date.
+    /// Whether confirmations are suspended because the stored history may differ from the
+    /// cluster's.
     ///
-    /// In that case, new messages with reused seqs may have been wrongly dropped as duplicates, and
-    /// must not be confirmed.
+    /// If the cluster's history was rewritten, new messages can reuse seqs that the client has
+    /// already seen. The client may have dropped such messages as duplicates, so it must not
+    /// confirm them.
     pub(super) fn confirmations_suspended(&self) -> bool {
         !self.persistence.invalidated.is_empty() || !self.history_check.is_verified()
     }
@@ -213,8 +220,8 @@ impl Core {
             self.incoming.push_back(ClientEvent::StoreFailed { reason });
         }
         self.stop();
-        // Drop the keyring, because its later changes would depend on changes that the store may
-        // not have saved.
+        // The store may not have saved the keyring's latest updates. Drop the keyring, because any
+        // further update would build on that unsaved state.
         self.encryption.drop_keys();
         self.actions.retain(|action| {
             !matches!(action, Action::Write(..) | Action::ConfirmRead(..) | Action::RequestKeys(..))

@@ -1,5 +1,5 @@
-//! History reads that the application requested. They are idempotent, so they are simply retried
-//! until their deadline.
+//! Tracks the application's requests to read message history. These requests are idempotent, so
+//! they are simply retried until their deadline.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::backoff::Jitter;
 use super::limits::READS_MAX;
 use crate::{MessagePage, RequestError};
 
-/// A history request. Its tag is set when it is written.
+/// A request to read message history. Its tag is set when the request is written to a connection.
 pub(crate) type HistoryRequest = frames::ReadHistory;
 
 #[derive(Debug, Default)]

@@ -15,7 +15,8 @@ pub(super) struct Session {
     /// When to refresh the access token. Known once a node has reported the cluster time.
     refresh_at: Option<Duration>,
     refresh_state: RefreshState,
-    /// A node rejected the current token, so no node is dialled until it is refreshed.
+    /// Whether a node rejected the current token. If so, the client dials no node until the token
+    /// is refreshed.
     rejected: bool,
     /// When the current token replaced the previous one.
     replaced_at: Duration,
@@ -40,7 +41,7 @@ pub(super) enum RejectionAction {
     /// Do nothing for now. Either a refresh is in progress, or the node may have rejected the
     /// previous token and not the current one.
     Wait,
-    /// The replacement of a rejected token was rejected too, so the session is over.
+    /// A token was rejected and refreshed, and the new token was rejected too. The session is over.
     EndSession,
 }
 

@@ -141,7 +141,8 @@ impl Harness {
         self.drain_actions_with_store(&mut false);
     }
 
-    /// Records all pending actions. Sets `wants_heads` if the core asked for the store's heads.
+    /// Records all pending actions. Sets `wants_heads` if the core asked the store for the head of
+    /// each conversation's hash chain.
     fn drain_actions_with_store(&mut self, wants_heads: &mut bool) {
         while let Some(action) = self.core.poll_action() {
             match action {

@@ -1,9 +1,11 @@
-//! Tracks which messages of a conversation may be encrypted, so that a read confirmation never
-//! covers one that the device could not decrypt. This also applies to a client without keys.
+//! Tracks which messages of a conversation may be encrypted.
+//!
+//! A read confirmation lists the messages that the device could not decrypt as unreadable ranges,
+//! so that they do not count as read. A client without keys must do this too.
 //!
 //! Another device may have enabled encryption at any time, so every message that is not known to be
-//! plaintext is treated as possibly encrypted. In an unencrypted conversation, the cluster ignores
-//! the unreadable ranges that result.
+//! plaintext is treated as possibly encrypted. If the conversation is in fact unencrypted, the
+//! cluster ignores the unreadable ranges.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +15,12 @@ use proto::frames;
 
 use crate::EncryptionStatus;
 
-/// For each conversation, the point up to which it is known to be unencrypted, judging by the
-/// messages received in this run.
+/// For each conversation, the seq up to which it is known to be unencrypted. This is based only on
+/// the messages received since the client started.
 #[derive(Debug, Default)]
 pub(super) struct EncryptionBoundaries {
-    /// The seq of each conversation's last known plaintext message. Encryption is permanent, so no
-    /// message before it is encrypted.
+    /// The seq of each conversation's last known plaintext message. Encryption cannot be turned off
+    /// once it is on, so no earlier message is encrypted either.
     last_plaintext: BTreeMap<ConversationId, Seq>,
 }
 

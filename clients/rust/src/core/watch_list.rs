@@ -34,8 +34,10 @@ impl WatchList {
         self.refusals = 0;
     }
 
-    /// Schedules sending the list again, unless a retry is already pending. One may be pending
-    /// because a node can refuse the entries of one list in several frames.
+    /// Schedules another attempt to send the list, after the node refused some of its entries.
+    ///
+    /// Does nothing if a retry is already pending, because a node can spread its refusals for one
+    /// list over several frames.
     pub(super) fn on_refused(&mut self, now: Duration, jitter: &mut Jitter) {
         if self.retry_at.is_none() {
             let doubled = WATCH_RETRY_INITIAL.saturating_mul(2_u32.saturating_pow(self.refusals));

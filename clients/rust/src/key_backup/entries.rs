@@ -18,8 +18,8 @@ use crate::{EncryptionStatus, MessagePage, timeline};
 pub(super) const BATCH_ENTRIES_MAX: usize = 500;
 /// The cluster's limit on the data of one request.
 const BATCH_BYTES_MAX: usize = 256 * 1024;
-/// The bytes that an entry needs besides its content: the nonce, the authentication tag, and two
-/// bytes by which the content may grow when its signer's approval status is updated.
+/// The size of a backup entry beyond its content: the nonce, the authentication tag, and two spare
+/// bytes. The content may grow by those two bytes when its signer's approval status is updated.
 const OVERHEAD_BYTES: usize = 30;
 
 /// A message's id with the plaintext of its entry.
@@ -89,8 +89,8 @@ impl RestorePlan {
         let name = shown_name(&content);
         let relation = content.body.as_ref().and_then(|body| body.relation.as_ref());
         if relation.is_some_and(|relation| relation.seq <= page.expired.0) {
-            // The relation's target has expired, so erase the relation. The store then marks its
-            // backup entry for deletion.
+            // This message is an edit or a reaction, and the message that it refers to has expired.
+            // Erase its content. The store then marks its backup entry for deletion.
             let relation = Some(frames::Relation::default());
             content.body = Some(frames::MessageBody { relation, ..frames::MessageBody::default() });
         }

@@ -29,7 +29,8 @@ pub(crate) const ENTRIES_PATH: &str = "/v1/users/me/key-backup/entries";
 /// The maximum number of messages in a page of history.
 const HISTORY_PAGE_MESSAGES: u32 = 100;
 
-/// A client with the key of its backup. The caller holds the backup's lock.
+/// Synchronises a client's store with the backup that `key` unlocks. The caller must hold the
+/// backup's lock.
 pub(super) struct BackupSync<'a> {
     pub(super) client: &'a Client,
     pub(super) key: BackupKey,
@@ -92,8 +93,8 @@ impl BackupSync<'_> {
         Ok(())
     }
 
-    /// Reads the messages of these entries from the cluster's history, and restores their content
-    /// from the entries.
+    /// Restores the content of messages from the backup entries in `encrypted`. It decrypts each
+    /// entry, and reads the corresponding message from the cluster's history.
     async fn restore_entries(
         &self,
         encrypted: &[KeyBackupEntry],
@@ -228,11 +229,11 @@ impl BackupSync<'_> {
         }
     }
 
-    /// Before the entries are uploaded, updates them with what this device now knows about their
-    /// signers' approval.
+    /// Updates each entry in `batch` with the current approval status of the device that signed its
+    /// message. This is done just before the upload.
     ///
-    /// A device that restores them later may be unable to check a signer itself, if that signer has
-    /// been signed out by then.
+    /// A device that restores the entry later may be unable to check the signing device itself,
+    /// because that device may have been signed out by then.
     async fn recheck_signers(
         &self,
         mut batch: Vec<MessageEntry>,
@@ -276,7 +277,8 @@ impl BackupSync<'_> {
         self.client.query_store(move |store| store.marked(mark, usize::MAX)).await
     }
 
-    /// Records that the cluster has done what `mark` asked for. `Due` becomes `Uploaded`.
+    /// Records that the cluster has completed the request that `mark` called for, for each message
+    /// in `ids`. For example, a message marked `Due` becomes `Uploaded`.
     async fn clear_marks(
         &self,
         ids: &[CanonicalId],
@@ -290,7 +292,8 @@ impl BackupSync<'_> {
         self.client.commit(records, Vec::new()).await
     }
 
-    /// Returns a page of entries. Its `next`, if any, is after `after`, so that paging advances.
+    /// Returns one page of backup entries. If the page has a `next` cursor, that cursor sorts after
+    /// the argument `after`, so a loop over the pages always makes progress.
     async fn list(
         &self,
         prefix: &str,

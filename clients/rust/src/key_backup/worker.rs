@@ -22,7 +22,8 @@ const BATCH_DELAY: Duration = Duration::from_millis(250);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(300);
 
-/// State shared by the client's handles, its task and the backup's task.
+/// State shared by the `Client` handles, the client's main task and the key backup's background
+/// task.
 #[derive(Debug, Default)]
 pub(crate) struct KeyBackupSignals {
     /// Held during every operation on the backup, so that no operation uses a key while another is

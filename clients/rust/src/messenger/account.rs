@@ -173,7 +173,8 @@ impl Account {
     }
 
     /// Ends this device's session, stops the client, and deletes its messages, its keys and
-    /// whatever is still queued. Ask `KeyBackup::would_lose_history` first.
+    /// whatever is still queued. Call `KeyBackup::would_lose_history` first, to check whether
+    /// history would be lost.
     ///
     /// If the cluster cannot be reached, nothing is deleted, because the session would remain open
     /// and push notifications would keep arriving.

@@ -35,8 +35,8 @@ const CONCURRENCY_MAX: usize = 16;
 /// The next page of unread conversations is fetched when fewer than this many conversations are
 /// being handled or waiting to be handled.
 const SCAN_BELOW: usize = 200;
-/// The most conversations whose offset is kept in memory. For any other conversation, finding the
-/// offset costs a request.
+/// The maximum number of conversations whose offset is kept in memory. For any other conversation,
+/// the offset must be fetched from the cluster.
 const OFFSETS_MAX: usize = 10_000;
 
 /// Why a handler of [`Messenger::consume`] has failed.
@@ -150,7 +150,8 @@ impl Consumer<'_, '_> {
         }
     }
 
-    /// Returns a page of the conversations with unread messages, and the cursor of the next.
+    /// Returns one page of the conversations that have unread messages, and the cursor of the next
+    /// page.
     async fn scan(&self, after: Option<String>) -> (Vec<Address>, Option<String>) {
         let filter = &ConversationFilter { unread: Some(true), ..ConversationFilter::default() };
         let after = after.as_deref();
@@ -167,8 +168,8 @@ impl Consumer<'_, '_> {
                 Ok(page) => {
                     let found =
                         page.conversations.iter().filter_map(|it| address_of(self.shared, it));
-                    // Include the conversations that are unavailable now. They are retried until
-                    // they can be read.
+                    // Also return the conversations that the cluster cannot read at the moment.
+                    // `drain` retries them until they can be read.
                     let unavailable = page.unavailable.iter().filter_map(|it| {
                         Address::of_names(
                             &self.shared.user,
@@ -204,8 +205,8 @@ impl Consumer<'_, '_> {
 
     /// Handles the next page of a conversation. Returns whether there may be another.
     async fn handle_page(&self, address: &Address) -> Result<bool> {
-        // If the client is suspended, only this read is abandoned. A handler that has already
-        // started keeps running.
+        // If the client is suspended, `with_client` abandons the operation that it is running. Only
+        // this read runs inside it, so a handler that has already started keeps running.
         let Some((stored, seqs)) = self
             .shared
             .with_client(|client| async move { self.next_page(&client, address).await })
@@ -232,8 +233,8 @@ impl Consumer<'_, '_> {
         Ok(true)
     }
 
-    /// Returns a stored message as it is now. Its sender may have edited or deleted it while the
-    /// handler was busy with an earlier one.
+    /// Reads a message from the store again, to get its current state. Its sender may have edited
+    /// or deleted it while the handler was busy with an earlier message.
     async fn read_again(&self, address: &Address, seq: u64) -> Result<Option<Message>> {
         let read = |client| async move {
             StoredMessages::read_each(self.shared, &client, address.id, vec![seq]).await
@@ -242,9 +243,11 @@ impl Consumer<'_, '_> {
         Ok(stored.frames.first().and_then(|it| stored.present(self.shared, address, it, &[])))
     }
 
-    /// Returns the range of seqs to handle next, if there is one, with its stored messages. Also
-    /// returns the conversation's newest messages, in which the caller looks for the bot's earlier
-    /// answers.
+    /// Returns the stored messages to handle next and the range of their seqs, or `None` if there
+    /// are none.
+    ///
+    /// The result also includes the conversation's newest messages. The caller searches them for
+    /// replies that the bot has already sent.
     async fn next_page(
         &self,
         client: &Client,
@@ -285,8 +288,8 @@ impl Consumer<'_, '_> {
         }
         let is_trusted = match message.encryption {
             MessageEncryption::Decrypted => true,
-            // Skip plaintext in an encrypted conversation. It may claim to predate the encryption,
-            // but nothing proves that.
+            // Skip a plaintext message if the conversation is encrypted. The message may appear to
+            // be from before encryption was turned on, but nothing proves that.
             MessageEncryption::Plaintext => {
                 let check =
                     |client| async move { is_encrypted(self.shared, &client, address).await };

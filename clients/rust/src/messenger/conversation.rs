@@ -1,8 +1,9 @@
 //! Defines a row of the conversation list, and builds it.
 //!
-//! A row starts from the cluster's entry, which may be old. The user's queued marks, such as
-//! pinning or archiving, are applied to it. Then the contents of the store are added: newer
-//! messages, the plaintext of encrypted ones, and how far the user has read on this device.
+//! A row starts from the list entry that was fetched from the cluster, which may be out of date.
+//! Next, the settings that the user has changed but that are still queued, such as pinning or
+//! archiving, are applied. Finally the contents of the store are added: newer messages, the
+//! plaintext of encrypted ones, and how far the user has read on this device.
 
 use api_types::conversations as api;
 use chat::{ConversationId, Seq};
@@ -34,7 +35,8 @@ pub struct Conversation {
     pub peer: Peer,
     /// Direct, group or channel.
     pub kind: ConversationKind,
-    /// The display name of the other user or of the group, and otherwise its id.
+    /// The display name of the other user or of the group. If there is no display name, this is the
+    /// user's or group's id.
     pub name: String,
     /// The version of that user's or group's avatar, if there is one.
     pub avatar: Option<String>,
@@ -153,7 +155,8 @@ impl From<NotificationLevel> for api::NotificationLevel {
 }
 
 impl Conversation {
-    /// Returns the row of a conversation of which nothing is known.
+    /// Returns an empty row, for a conversation that the client knows nothing about except its
+    /// address.
     fn blank(address: &Address) -> Conversation {
         let is_direct = matches!(address.peer, Peer::User { .. });
         Conversation {
@@ -254,7 +257,8 @@ pub(super) struct Row {
     pub(super) conversation: Conversation,
     /// The messages up to this seq have expired, or the user has deleted them.
     pub(super) gone_up_to: u64,
-    /// The user has deleted the conversation, and nothing was written since.
+    /// Whether lists omit the conversation, because the user has deleted it and no message has been
+    /// written since.
     pub(super) is_hidden: bool,
 }
 
@@ -332,15 +336,16 @@ impl Row {
             let was_counted = u64::from(message.seq <= entry_last);
             unread = (unread + is_unread).saturating_sub(was_counted);
             if message.mentions_user(&shared.user) {
-                // The cluster cannot see the mentions in encrypted messages, so its count includes
-                // this mention only if the message is plaintext.
+                // If the cluster already counted this mention, subtract it to avoid counting it
+                // twice. The cluster cannot see the mentions in encrypted messages, so it can only
+                // have counted the mention if the message is plaintext.
                 let is_plaintext = message.encryption == MessageEncryption::Plaintext;
                 mentions =
                     (mentions + is_unread).saturating_sub(was_counted * u64::from(is_plaintext));
             }
         }
-        // Cap the count at the number of messages after the read position. It can be too high,
-        // because the store may lack some of the messages that the user has read.
+        // Cap `unread` at the number of messages after the read position. The loop above subtracts
+        // only those newly read messages that are in the store, so `unread` can still be too high.
         row.unread = unread.min(row.last_seq.saturating_sub(row.read_up_to));
         row.unread_mentions = mentions.min(row.unread);
         row.is_unread_capped &= row.unread > 0;
@@ -348,8 +353,8 @@ impl Row {
         if stored_last >= entry_last || row.last_message.is_none() {
             row.last_message = shown.pop().or(row.last_message.take());
         }
-        // In an encrypted conversation, omit a plaintext last message, because a preview cannot
-        // show that the message was not encrypted.
+        // In an encrypted conversation, omit the last message if it is plaintext. The row shows
+        // only a preview, which cannot warn the user that the message was not encrypted.
         let is_encrypted = row.is_encrypted;
         row.last_message =
             row.last_message.take().map(|it| it.with_progress(progress, None)).filter(|it| {
@@ -419,8 +424,8 @@ pub(super) async fn read_row(shared: &Shared, client: &Client, address: &Address
     Ok(read_rows(shared, client, std::slice::from_ref(address)).await?.remove(0))
 }
 
-/// Reads what the store has for each conversation in `wanted`. Each item of `wanted` pairs a
-/// conversation with the read position in its list entry.
+/// Reads what the store has for each conversation in `wanted`. Each item of `wanted` is a
+/// conversation id and the user's read position according to the cluster's list entry.
 fn read_stored(
     store: &mut dyn Store,
     wanted: &[(ConversationId, u64)],
@@ -434,7 +439,8 @@ fn read_stored(
             outbox.iter().filter(|send| send.conversation == id && send.relation().is_none());
         parts.push(StoredPart {
             progress: store.progress(id)?,
-            // Read one extra message, in case the last one is an MLS handshake.
+            // Read one extra message, because the last one may be an MLS handshake, which is not
+            // shown.
             newest: timeline::page(store, id, None::<Seq>, count as usize + 1)?,
             pending: pending.count() as u64,
             draft: values::read(store, &draft_key(id))?,

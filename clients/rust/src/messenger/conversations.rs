@@ -1,4 +1,5 @@
-//! The conversation list and the unread total, and what the user sets on conversations.
+//! The API for the conversation list, the total unread count, and the user's settings for each
+//! conversation.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +57,7 @@ pub struct Conversations(pub(super) Messenger);
 pub struct FoundConversations {
     /// The matches, most recently active first.
     pub conversations: Vec<Conversation>,
-    /// If this is set, pass it as `after` to continue the search. A request covers about 8,000
+    /// If this is set, pass it as `after` to continue the search. One request searches about 8,000
     /// conversations.
     pub next: Option<String>,
 }
@@ -89,8 +90,10 @@ impl Conversations {
         Ok(ConversationList(ViewHandle::spawn(shared, view)))
     }
 
-    /// Returns the unread total, and then each change to it. While offline, it is the cluster's
-    /// last total, adjusted for the messages that have arrived and that the user has read since.
+    /// Returns a watcher that yields the current unread total and then each update of it.
+    ///
+    /// While offline, the value is the last total that the cluster reported, adjusted for the
+    /// messages that have arrived or been read since.
     pub fn watch_unread_total(&self) -> Watcher<UnreadTotal> {
         let shared = &self.0.shared;
         let _registered = {
@@ -309,7 +312,8 @@ pub(super) fn address_of(shared: &Shared, entry: &api::Conversation) -> Option<A
     Address::of_names(&shared.user, entry.user_id.as_deref(), entry.group_id.as_deref())
 }
 
-/// The top of the conversation list, kept up to date. Drop it when it is no longer on screen.
+/// The first rows of the conversation list, kept up to date. Drop this value when the list is no
+/// longer on screen.
 #[derive(Debug)]
 pub struct ConversationList(ViewHandle<ListView>);
 
@@ -318,7 +322,7 @@ pub struct ConversationList(ViewHandle<ListView>);
 pub struct ListStatus {
     /// Whether there may be conversations after the last row.
     pub has_more: bool,
-    /// Whether the rows are only what this device had stored, because the cluster has not answered
+    /// Whether the rows come only from this device's store, because the cluster has not answered
     /// since the client started or resumed.
     pub is_local: bool,
 }
@@ -350,13 +354,15 @@ struct ListView {
 impl ListView {
     /// Returns the conversations that may belong to the list, most recently active first.
     ///
-    /// Known conversations that are older than the last fetched page are left out. The
-    /// conversations between that page and them have not been fetched, so the list could have gaps.
+    /// A conversation that is older than the last fetched page is left out, even if the client has
+    /// its entry. Other conversations may lie between that page and this conversation, so including
+    /// it could leave a gap in the list.
     fn candidates(&self, list: &ListState, queue: &Queue) -> Vec<Address> {
         let cursor = list.cursor(&self.filter);
         let oldest_ms = cursor.filter(|it| it.next_after.is_some()).map_or(0, |it| it.oldest_ms);
-        // A queued mark, such as pinning or archiving, makes a conversation's row differ from the
-        // cluster's entry. For such a conversation, only `shows` can tell whether it matches the
+        // If the user has pinned or archived a conversation, for example, and that mark is still
+        // queued, the cluster's entry does not reflect it yet. Keep such conversations as
+        // candidates. Only `shows`, which sees the finished row, can tell whether they match the
         // filter.
         let marks = queue.all().filter(|(_, work)| matches!(work, Work::Mark(_)));
         let marked = BTreeSet::from_iter(marks.map(|(address, _)| address.id));
@@ -379,8 +385,9 @@ impl ListView {
                 found.push((at_ms, &entry.address));
             }
         }
-        // A conversation for which the cluster's entry has not been fetched has no tags. It is only
-        // pinned or archived if such a mark is queued on this device.
+        // Add the conversations whose list entry has not been fetched from the cluster. Such a
+        // conversation is treated as having no tags, and as pinned or archived only if such a mark
+        // is queued on this device.
         let needs_mark = *pinned == Some(true) || *archived == Some(true);
         let recent = list.recent.values().map(|recent| (recent.at_ms, &recent.address));
         let unavailable = list.unavailable.values().filter(|it| !list.recent.contains_key(&it.id));

@@ -1,5 +1,5 @@
-//! Turning end-to-end encryption on, approving the user's devices, and verifying contacts. The rules
-//! are in `docs/reference/end-to-end-encryption.md`.
+//! The API for turning on end-to-end encryption, approving the user's devices, and verifying
+//! contacts. The rules are in `docs/reference/end-to-end-encryption.md`.
 
 use std::time::Duration;
 
@@ -44,9 +44,11 @@ pub struct UserDevice {
 /// Whether this device may act for the user's identity, from which safety numbers are computed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeviceApproval {
-    /// It can show safety numbers, verify contacts and approve other devices.
+    /// This device is approved. It can show safety numbers, verify contacts and approve other
+    /// devices.
     Approved,
-    /// It waits for the user to type its code on an approved device, or to enter the recovery key.
+    /// This device is not approved yet. To approve it, the user types its code on an approved
+    /// device, or enters the recovery key.
     Unapproved {
         /// The code to show. The user must never send it in a message.
         code: String,
@@ -123,8 +125,9 @@ impl Encryption {
         let id = address.id;
         let enable = |client: Client| async move {
             let was_requested = client.is_known_encrypted(id).await;
-            // Request encryption before checking whether it can succeed. Otherwise a node could
-            // delay the check until the next message has been sent as plaintext.
+            // Request encryption first, and only then check whether it can succeed. From the
+            // request on, messages wait for keys. If the check came first, a node could delay its
+            // response until the application's next message had been sent as plaintext.
             let mut encrypt = Box::pin(client.encrypt(address.to.clone()));
             let check = async {
                 if was_requested { Ok(()) } else { client.check_can_encrypt(&address.to).await }
@@ -139,8 +142,9 @@ impl Encryption {
             };
             let result = result.map_err(SynodError::from);
             if !was_requested && result.as_ref().is_err_and(SynodError::is_permanent) {
-                // Withdraw the request. If another member has turned encryption on in the meantime,
-                // report success instead.
+                // The failure is permanent, so withdraw the request for encryption that this call
+                // made. If another member has turned encryption on in the meantime, report success
+                // instead.
                 if client.cancel_encryption(&address.to).await
                     == Err(crate::EncryptError::AlreadyEncrypted)
                 {
@@ -154,11 +158,11 @@ impl Encryption {
         result
     }
 
-    /// Withdraws a request for encryption that is still waiting. The messages that waited for it fail,
-    /// and later ones are sent unencrypted, so call it only when the user asks.
+    /// Withdraws a request for encryption that has not completed. Messages that were waiting for
+    /// keys fail, and later ones are sent unencrypted, so call this only when the user asks for it.
     ///
     /// # Errors
-    /// The code `conflict` if the conversation is encrypted.
+    /// The code `conflict` if the conversation is already encrypted.
     pub async fn cancel(&self, peer: &Peer) -> Result<()> {
         let address = self.0.shared.address(peer)?;
         Ok(self.0.shared.client()?.cancel_encryption(&address.to).await?)
@@ -168,7 +172,8 @@ impl Encryption {
     /// again when the conversation's timeline changes, and after `Event::VerificationChanged`.
     pub async fn details(&self, peer: &Peer) -> Result<EncryptionDetails> {
         let (address, client) = (self.0.shared.address(peer)?, self.0.shared.client()?);
-        // This also starts looking up the devices that are not known to be approved.
+        // As a side effect, `is_encrypted` starts a lookup of the conversation's devices that are
+        // not known to be approved.
         let is_encrypted = client.is_encrypted(&address.to).await? == Some(true);
         let id = address.id;
         let member = |member: e2ee::MemberVerification| MemberVerification {

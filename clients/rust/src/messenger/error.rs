@@ -1,4 +1,5 @@
-//! The one error type of [`Messenger`](super::Messenger), and how the lower errors map to it.
+//! The error type of [`Messenger`](super::Messenger), and the conversions to it from the errors of
+//! the lower layers.
 
 use std::fmt::Display;
 

@@ -1,5 +1,5 @@
-//! Reads the client's inbox, and turns its items into changes for the views and events for the
-//! application.
+//! Reads the client's inbox. For each item, it notifies the views (such as timelines and
+//! conversation lists) of what changed, and emits events for the application.
 //!
 //! The task that reads the inbox never waits for a view or for the application, so nothing that an
 //! application does can hold up the connection.
@@ -55,8 +55,8 @@ pub enum Event {
         /// The id of its conversation.
         conversation_id: String,
     },
-    /// The cluster has refused a queued edit, deletion, reaction, pin or mark, so that change is no
-    /// longer shown.
+    /// The cluster has refused a queued edit, deletion, reaction, pin or conversation setting.
+    /// Views that already showed that change no longer do.
     ///
     /// A refused message does not cause this event. It stays in its timeline instead.
     ChangeRefused {
@@ -67,8 +67,8 @@ pub enum Event {
         /// An explanation in English.
         detail: String,
     },
-    /// A verification, a warning or a pause of sending may have changed. Ask `Encryption::details`
-    /// again for the conversation on screen.
+    /// A contact's verification, a warning about a device, or a pause in sending may have changed.
+    /// Call `Encryption::details` again for the conversation on screen.
     VerificationChanged,
     /// Another device has replaced or deleted the key backup, so this one no longer uploads to it.
     KeyBackupStopped,
@@ -111,8 +111,8 @@ pub(super) struct Activity {
     partials: Vec<(frames::Partial, Instant)>,
     /// The conversation in which this user was last announced as typing, and when.
     pub(super) own_typing: Option<(ConversationId, Instant)>,
-    /// The answers that this device is streaming, by message id. An answer's token is cancelled
-    /// when one of its readers asks to stop.
+    /// The messages that this device is currently streaming, by message id. A message's token is
+    /// cancelled when a recipient asks to stop the stream.
     pub(super) own_streams: BTreeMap<String, CancellationToken>,
     /// The transport of the connection that was opened last.
     pub(super) transport: TransportInUse,
@@ -163,8 +163,10 @@ impl Activity {
         }
     }
 
-    /// Records a partial message. An empty text withdraws it. If this device is itself streaming
-    /// that message, an empty text is a request to stop.
+    /// Records a partial message, which is the text so far of a message that is being streamed.
+    ///
+    /// An empty text removes the partial message. If this device is the one streaming it, an empty
+    /// text also stops the stream.
     fn set_partial(&mut self, partial: frames::Partial) {
         let is_same = |(old, _): &(frames::Partial, Instant)| {
             (&old.conversation, &old.user, &old.message_id)

@@ -148,11 +148,11 @@ impl FileKey {
     }
 }
 
-/// Returns the nonce of a segment.
+/// Returns the nonce for encrypting one segment of a file.
 ///
 /// Each key encrypts one file that never changes, so the segment's index alone makes the nonce
-/// unique. The nonce's last byte marks the final segment, which keeps a node from truncating the
-/// file.
+/// unique. The nonce's last byte says whether the segment is the final one, so a node cannot drop
+/// the end of the file without being detected.
 fn nonce(index: u64, is_last: bool) -> Result<Nonce> {
     let mut nonce = [0; 12];
     nonce[7..11].copy_from_slice(&u32::try_from(index).map_err(|_| damaged())?.to_be_bytes());

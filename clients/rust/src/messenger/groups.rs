@@ -180,7 +180,8 @@ impl Groups {
         .await
     }
 
-    /// Returns the image of a group's `avatar`. Each version is downloaded once.
+    /// Returns the image of a group's avatar, given the `version` from the group's `avatar` field.
+    /// Each version is downloaded only once.
     pub async fn avatar(&self, group_id: &str, version: &str) -> Result<Vec<u8>> {
         load_avatar(&self.0, format!("{}/avatar", group_path(group_id)?), version).await
     }
@@ -261,8 +262,8 @@ impl Groups {
         self.change(group_id, delete_request(group_path(group_id)?)).await
     }
 
-    /// Returns a token with which any user can join, to be shared in a link. It is valid for
-    /// `ttl_seconds`, or for a week.
+    /// Creates an invitation token with which any user can join the group, for example from a
+    /// shared link. It is valid for `ttl_seconds`, or for a week if that is not set.
     pub async fn create_invitation(
         &self,
         group_id: &str,
@@ -306,12 +307,12 @@ impl Groups {
         self.refetch(group_id).await
     }
 
-    /// Fetches the group's entry in the conversation list again. This is called after a change to
-    /// the group, so that the lists already show the change when the call that made it returns.
+    /// Refreshes the group's entry in the conversation list. Methods that modify the group call
+    /// this before they return, so that the lists show the modification by then.
     async fn refetch(&self, group_id: &str) -> Result<()> {
         let (shared, id) = (&self.0.shared, ConversationId::group(&parse_group(group_id)?));
-        // Ignore a failure. The change has been made regardless, and the list's task fetches the
-        // entry again.
+        // Ignore a failure of this fetch. The group has been modified regardless, and the
+        // conversation list's background task will fetch the entry again.
         let _ = shared
             .with_online_client(
                 |client| async move { list::fetch_entry(shared, &client, id).await },

@@ -15,8 +15,8 @@ use crate::{Client, Consistency, HistoryQuery, MessagePage, RequestError};
 
 /// The most messages that a node returns at once.
 pub(super) const PAGE_MAX: u32 = 100;
-/// The code with which a node refuses to read after a seq that is beyond the conversation's last
-/// message.
+/// The problem code that a node returns when asked for the messages after a seq that is higher than
+/// the conversation's last seq.
 pub(super) const BEYOND_END: &str = "beyond_end";
 
 /// Fetches the last `limit` messages before the seq `before`. The client stores them.
@@ -46,8 +46,8 @@ async fn fetch(
     before: Option<Seq>,
     limit: u32,
 ) -> Result<MessagePage> {
-    // Address the conversation by its id, because a node would look a name up among both users and
-    // groups.
+    // Address the conversation by its id, not by the peer's name. A node looks a name up among both
+    // users and groups, so a name could be ambiguous.
     let conversation = crate::Recipient::Conversation(address.id);
     let query =
         HistoryQuery { conversation, after, before, limit, consistency: Consistency::Linearizable };
@@ -98,9 +98,9 @@ impl StoredMessages {
             + Send
             + 'static,
     {
-        // Read the queue before the store. An outgoing message moves from the queue to the store's
-        // outbox, and leaves the queue only after it has entered the outbox. Reading in this order
-        // therefore misses no message.
+        // Read the messenger's job queue before the store. An outgoing message moves from the job
+        // queue to the store's outbox, and leaves the queue only after it has entered the outbox.
+        // Reading in this order therefore misses no message.
         let staged = shared.staged_messages(id);
         let decrypted_up_to = decrypted_up_to(client, id).await?;
         let read = move |store: &mut dyn Store| {
@@ -198,7 +198,8 @@ pub(super) async fn load_each(
 /// Fetches the messages with these seqs, which are in ascending order. Consecutive seqs share a
 /// request.
 pub(super) async fn fetch_each(client: &Client, address: &Address, seqs: &[u64]) -> Result<()> {
-    /// Half of the history reads that a node allows a connection at once.
+    /// The maximum number of concurrent requests. This is half the number of concurrent history
+    /// reads that a node allows on one connection.
     const REQUESTS_MAX: usize = 4;
     let runs = seqs
         .chunk_by(|earlier, later| earlier + 1 == *later)

@@ -38,11 +38,11 @@ pub struct KeyBackupInfo {
 pub enum KeyBackupUse {
     /// The user has none.
     Absent,
-    /// The user has one, but this device was not given its recovery key.
+    /// The user has a backup, but this device was not given its recovery key.
     Locked,
     /// This device uploads to it, and restores from it.
     Active,
-    /// Another device has replaced or deleted the one that this device used.
+    /// Another device has replaced or deleted the backup that this device used.
     Stopped,
 }
 
@@ -68,10 +68,11 @@ impl KeyBackup {
         })
     }
 
-    /// Creates the backup, and returns its recovery key. Show that once: nothing can show it again.
+    /// Creates the backup, and returns its recovery key. Show the key to the user now, because it
+    /// cannot be retrieved again.
     ///
     /// # Errors
-    /// The code `conflict` if the user has a backup.
+    /// The code `conflict` if the user already has a backup.
     pub async fn create(&self) -> Result<String> {
         Ok(self
             .0
@@ -93,7 +94,7 @@ impl KeyBackup {
     }
 
     /// Unlocks the backup on this device, which also approves the device. Returns how many stored
-    /// messages have become readable. Older ones follow as timelines load them.
+    /// messages have become readable. Older messages are restored when a timeline loads them.
     ///
     /// # Errors
     /// The codes `invalid_recovery_key`, `wrong_recovery_key` and `not_found`.

@@ -19,10 +19,10 @@ use crate::store::SqliteStore;
 use crate::task::Command;
 use crate::{Client, Credentials, Inbox, TokenCallback};
 
-/// The minimum time between two requests to the token function for a new session, after a session
-/// has ended.
+/// The minimum time between two calls of the application's token function that ask for a new
+/// session because the last one has ended.
 ///
-/// Without it, a cluster that ends every new session would cause an endless loop.
+/// Without this limit, a cluster that ends every new session would cause an endless loop.
 const NEW_SESSION_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// Whether the client can reach the cluster.
@@ -81,12 +81,13 @@ pub enum TransportInUse {
 /// Each of these fails with [`SynodError::InvalidInput`] if an option is invalid or the directory
 /// belongs to another user, and with [`SynodError::Storage`] if another client is using it.
 impl Messenger {
-    /// Starts as `user_id`, with tokens from the application's backend.
+    /// Starts a messenger for `user_id`, which authenticates with tokens from the application's
+    /// backend.
     ///
-    /// `token` must return a JWT of the application's issuer, or the JSON of a session that the
-    /// backend opened with `POST /v1/admin/users/{id}/sessions`. It is called if the directory has no
-    /// session of this user, when a JWT is about to expire, and after a session has ended. If it
-    /// fails, a running client calls it again after a pause.
+    /// The function `token` must return either a JWT from the application's token issuer, or the
+    /// JSON of a session that the backend opened with `POST /v1/admin/users/{id}/sessions`. It is
+    /// called if the directory has no session of this user, when a JWT is about to expire, and
+    /// after a session has ended. If it fails, a running client calls it again after a pause.
     ///
     /// # Errors
     /// Without a stored session: [`SynodError::Unavailable`] if `token` fails or no node can be
@@ -99,8 +100,9 @@ impl Messenger {
         let session = Arc::new(Session::new(options, Some(token.clone()))?);
         let sign_in = async {
             let credentials = session.sign_in_with_token(&token).await?;
-            // Check the user id only if the function returned a session, which has a refresh token.
-            // For a JWT, the user id is derived from a claim and may differ from `user_id`.
+            // Check the user id only if `token` returned a session rather than a JWT. Only a
+            // session has a refresh token. With a JWT, the user id is derived from a claim and may
+            // differ from `user_id`.
             let is_session = !credentials.refresh_token.is_empty();
             if is_session && credentials.user.as_str() != user_id {
                 let detail =
@@ -178,7 +180,7 @@ impl Messenger {
     }
 }
 
-/// The life cycle.
+/// Methods through which the application reports life cycle events to the client.
 ///
 /// | What happens on a phone | Call |
 /// | --- | --- |
@@ -269,7 +271,8 @@ impl Messenger {
             shared.stopped.cancel();
             Ok(())
         });
-        // It fails only if the runtime is shutting down, which stops the client too.
+        // Waiting for the task fails only if the runtime is shutting down, which stops the client
+        // too.
         let _ = stop.await;
     }
 
@@ -328,8 +331,9 @@ async fn restart(
     session: &Arc<Session>,
     new_session: Option<Credentials>,
 ) -> Result<()> {
-    // Opening the store reloads the session from its file. Keep the current `udp_blocked_until_ms`,
-    // because a change of network alters it without saving it.
+    // Opening the store reloads the session from its file, which would overwrite
+    // `udp_blocked_until_ms`. Preserve the value in memory, because a network change updates that
+    // field without saving it.
     let udp_blocked_until_ms = session.read(|file| file.udp_blocked_until_ms);
     let store = session.open_store().await?;
     session.change(|file| file.udp_blocked_until_ms = udp_blocked_until_ms);
@@ -348,8 +352,9 @@ async fn start(
 ) -> Result<()> {
     let config = session.config().await?;
     let rest = rest_client(&config)?.with_installation(credentials.installation_id.as_ref());
-    // Save the credentials before the store is opened with them. If they are those of a new device,
-    // a crash could otherwise make the next start use the old device's credentials again.
+    // Save the credentials before they are used with the store. They may belong to a new device. If
+    // they were not saved first, a crash could make the next start go back to the old device's
+    // credentials.
     session.set_credentials(Some(credentials.clone()));
     session.save().await?;
     let cancel = shared.stopped.child_token();
@@ -390,8 +395,9 @@ async fn begin_run(
     run.spawn(users::keep_watching(shared.clone(), client.clone()));
     if let Some(session) = shared.session.clone() {
         run.spawn(async move {
-            // Resolve the host and save its addresses for the next run. The current run looks the
-            // host up by itself if all of its addresses fail.
+            // Resolve the cluster's host name and save its addresses for the next run. The current
+            // run does not need them: it resolves the name by itself if all of its known addresses
+            // fail.
             if session.resolve().await == Ok(true) {
                 let _ = session.save().await;
             }

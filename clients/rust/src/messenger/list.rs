@@ -39,7 +39,7 @@ pub(super) const PAGE_MAX: u32 = 100;
 /// If there are more pages of changes than this, it is cheaper to discard the copy and fetch the
 /// first page again.
 const CHANGE_PAGES_MAX: usize = 10;
-/// The maximum number of entries that one update fetches with a request each.
+/// The maximum number of entries that one update fetches individually, with one request per entry.
 const SINGLE_FETCHES_MAX: usize = 16;
 /// The copy is discarded and fetched again when it has more entries than this and no list is on
 /// screen.
@@ -73,10 +73,11 @@ pub(super) struct ListProgress {
     /// The cursor of each filter, keyed by the request path of the filter's first page.
     cursors: BTreeMap<String, Cursor>,
     pub(super) total: Option<UnreadTotal>,
-    /// The entries account for all messages that were received up to this time.
+    /// The entries reflect all messages that were received up to this time. At startup, a stored
+    /// message that is newer makes its conversation recent.
     settled_until_ms: u64,
-    /// The conversations that this device has read further than their entry says, each with the seq
-    /// that it has read up to.
+    /// The conversations in which this device's read position is ahead of the one in their entry.
+    /// The value is the seq that this device has read up to.
     pub(super) read_ahead: BTreeMap<String, u64>,
 }
 
@@ -110,7 +111,8 @@ pub(super) struct ListState {
     pub(super) total_views: ViewCount,
 }
 
-/// Counts the open views of some kind. Each of them holds a clone.
+/// Counts the open views of some kind, using the reference count of the `Arc`. Each open view holds
+/// a clone.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ViewCount(Arc<()>);
 
@@ -141,8 +143,9 @@ impl ListState {
 
     /// Returns the recent conversations whose entry does not show their last message yet.
     ///
-    /// These entries must be fetched one by one. The cluster's list learns of a message only a
-    /// moment after its delivery, but a request for a single entry already sees it.
+    /// These entries must be fetched one by one. The cluster updates its list a moment after it
+    /// delivers a message, so the list's changes may not include the message yet. A request for a
+    /// single entry does include it.
     fn entries_behind(&self, recent: &BTreeMap<ConversationId, Recent>) -> Vec<ConversationId> {
         let is_behind = |(id, recent): &(&ConversationId, &Recent)| {
             self.entries.get(id).is_none_or(|entry| entry.active_at_ms < recent.at_ms)
@@ -166,8 +169,8 @@ struct Batch<'a> {
     shared: &'a Shared,
     records: Vec<Record>,
     changed: Vec<ConversationId>,
-    /// The conversations in which more messages have expired, each with the seq up to which they
-    /// have expired.
+    /// The conversations whose new entry reports more expired messages than the old one. Each is
+    /// paired with the seq up to which its messages have expired.
     expired: Vec<(ConversationId, u64)>,
 }
 
@@ -273,8 +276,9 @@ impl Shared {
         self.list_due.notify_one();
     }
 
-    /// Notes that a conversation has changed, so that its entry is fetched again. If the copy has
-    /// no entry for it, the next request for the list's changes may bring one.
+    /// Schedules a refetch of a conversation's entry, because the conversation has changed. If the
+    /// copy has no such entry, this only triggers a request for the list's changes, which may
+    /// include the entry.
     pub(super) fn refetch_entry_if_known(&self, id: ConversationId) {
         let mut list = self.list.lock();
         if list.entries.contains_key(&id) {
@@ -423,8 +427,8 @@ async fn start_over(shared: &Shared, client: &Client) -> Result<()> {
     let mut batch = Batch::new(shared);
     {
         let list = &mut shared.list.lock();
-        // Only drop the old entries if pages had been fetched, which the token shows. Otherwise
-        // keep them: views may have fetched them one by one.
+        // Drop the old entries only if there is a sync token, which means that pages were fetched
+        // before. Without a token, keep them, because views may have fetched them individually.
         if list.progress.token.take().is_some() {
             Vec::from_iter(list.entries.keys().copied())
                 .into_iter()
@@ -437,10 +441,11 @@ async fn start_over(shared: &Shared, client: &Client) -> Result<()> {
     batch.finish(client).await
 }
 
-/// Keeps the copy up to date while a view is open, until the run ends.
+/// Keeps the copy up to date while a view is open, until the client is suspended or stops.
 ///
-/// Suppose that one shard is down. Its entries are asked for less and less often, but a message in any
-/// other conversation still updates the list at once.
+/// Entries that cannot be fetched, for example because their shard is down, are retried with a
+/// growing delay. That delay does not hold up the others: a message in any other conversation still
+/// updates the list at once.
 pub(super) async fn keep_current(shared: Arc<Shared>, client: Client) {
     let mut backoff = Backoff::default();
     let mut retry_at: Option<Instant> = None;
@@ -485,8 +490,9 @@ enum Update {
 /// Fetches the list's changes, the unread total if it is shown, and some stale entries.
 async fn update(shared: &Shared, client: &Client) -> Result<Update> {
     let _request = shared.list_request.lock().await;
-    // Take the recent and stale conversations before sending the requests. Any that become recent
-    // or stale later may be newer than the responses, so they wait for the next update.
+    // Take a snapshot of the recent and stale conversations before sending the requests. If a
+    // conversation becomes recent or stale later, the responses may not reflect that yet, so it is
+    // left for the next update.
     let (mut recent, mut stale, wants_total) = {
         let mut list = shared.list.lock();
         (list.recent.clone(), std::mem::take(&mut list.stale), !list.total_views.is_zero())
@@ -495,7 +501,8 @@ async fn update(shared: &Shared, client: &Client) -> Result<Update> {
     let changed = changed.inspect_err(|_| shared.list.lock().stale.extend(&stale))?;
     stale.retain(|id| !changed.contains(id));
     let total = if wants_total { Some(client.unread().await) } else { None };
-    // The cluster does not know of an unsent message, so its conversation stays recent.
+    // A conversation with an unsent message must stay recent, because the cluster's entry cannot
+    // reflect that message yet. Exclude such conversations from those that this update settles.
     let unsent = conversations_with_unsent_messages(shared, client).await?;
     recent.retain(|id, _| !unsent.contains(id));
 
@@ -521,7 +528,8 @@ async fn update(shared: &Shared, client: &Client) -> Result<Update> {
     Ok(if has_failures { Update::Partial } else { Update::Complete })
 }
 
-/// Applies the changes since the token, and returns the conversations that they name.
+/// Fetches the changes to the list since the sync token, and applies them to the copy. Returns the
+/// ids of the conversations that changed.
 async fn fetch_changes(shared: &Shared, client: &Client) -> Result<BTreeSet<ConversationId>> {
     let mut changed = BTreeSet::new();
     for _ in 0..CHANGE_PAGES_MAX {

@@ -140,15 +140,15 @@ pub enum Delivery {
 /// Whether a message was encrypted end to end, and why this device cannot read it, if it cannot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageEncryption {
-    /// It was not encrypted.
+    /// The message was not encrypted.
     ///
-    /// In an encrypted conversation, such a message claims to predate the encryption. Nothing
-    /// proves that, so the application should mark it.
+    /// In an encrypted conversation, such a message appears to be from before encryption was turned
+    /// on. Nothing proves that, so the application should show it as unencrypted.
     Plaintext,
     /// It was encrypted, and this device has decrypted it.
     Decrypted,
-    /// It was decrypted, but its sender is verified and has not approved the device that sent it.
-    /// Show a warning with the message.
+    /// The message was decrypted, but it comes from a device that its sender, a verified contact,
+    /// has not approved. Show a warning with the message.
     UnapprovedDevice,
     /// It will be decrypted when the messages before it have arrived.
     Waiting,
@@ -366,8 +366,8 @@ impl Message {
         } else if self.is_own && seq <= delivered {
             self.delivery = Some(Delivery::Delivered);
         }
-        // In-order delivery has already passed this message without decrypting it, so it was never
-        // encrypted for this device.
+        // Messages are decrypted in order as they are delivered. If delivery has already passed
+        // this message and it is still not decrypted, it was never encrypted for this device.
         if self.encryption == MessageEncryption::Waiting
             && decrypted_up_to.is_none_or(|it| seq <= it)
         {
@@ -376,7 +376,8 @@ impl Message {
         self
     }
 
-    /// Whether the message counts as unread while it is after the user's read position.
+    /// Whether the message is of a kind that adds to the unread count. The user's own messages and
+    /// deleted messages do not.
     pub(super) fn is_countable(&self) -> bool {
         !self.is_own && !self.is_deleted
     }
@@ -452,8 +453,11 @@ fn decode_base64(text: &str) -> Bytes {
     STANDARD.decode(text).unwrap_or_default().into()
 }
 
-/// Converts a REST API message, which does not name the sender's device, to a protocol message. As
-/// with any message from a node, decryption status markers are removed.
+/// Converts a message from the REST API to a protocol message. The REST form does not name the
+/// sender's device.
+///
+/// Any decryption status markers are removed, as they are from every message that comes from a
+/// node.
 pub(super) fn frame_of_rest(
     id: ConversationId,
     message: api_types::messages::Message,

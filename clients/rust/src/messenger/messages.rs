@@ -82,7 +82,8 @@ pub struct SearchHit {
     pub sent_at_ms: u64,
     /// Its text, followed by the names of its files.
     pub text: String,
-    /// Whether it comes from a device that its verified sender has not approved.
+    /// Whether it was sent by a verified contact, but from a device that the contact has not
+    /// approved.
     pub is_from_unapproved_device: bool,
 }
 
@@ -91,7 +92,8 @@ pub struct SearchHit {
 pub struct SearchResults {
     /// The matches, newest first.
     pub hits: Vec<SearchHit>,
-    /// False if the cluster did not search everything, as while offline.
+    /// False if the results may be incomplete because the cluster did not search everything, for
+    /// example while the client is offline.
     pub is_complete: bool,
 }
 
@@ -112,16 +114,16 @@ impl Messages {
         send(&self.0.shared, self.0.shared.address(peer)?, message, Origin::Written).await
     }
 
-    /// Waits until no message and no change is queued any more. Call it before a short-lived program
-    /// stops. It does not wait for read marks.
+    /// Waits until no messages and no changes to messages are left in the queue. Call it before a
+    /// short-lived program stops. It does not wait for queued read positions to reach the cluster.
     pub async fn wait_until_sent(&self) -> Result<()> {
         let shared = &self.0.shared;
         let mut changes = shared.changes();
         shared
             .with_client(|client| async move {
                 while shared.queue.lock().has_work() || !client.pending_sends().await?.is_empty() {
-                    // Ignore the result. Even an error that this receiver has lagged is a reason to
-                    // check again.
+                    // Wait for the next notification and ignore its content. A `Lagged` error is
+                    // also just a reason to check again.
                     let _ = changes.recv().await;
                     changes = changes.resubscribe();
                 }
@@ -132,8 +134,8 @@ impl Messages {
 
     /// Queues a refused message again.
     ///
-    /// It is sent after the messages that have been sent in the meantime, but may be sent before a
-    /// message that is still uploading a file.
+    /// The message does not get its old place back: it follows the messages that have been sent in
+    /// the meantime. However, it may overtake a message that is still uploading a file.
     ///
     /// # Errors
     /// The code `not_found` if no refused message has this id.
@@ -255,7 +257,8 @@ impl Messages {
             .await
     }
 
-    /// Replaces the text, custom data or mentions of an own message. Unlike `edit`, it is not queued.
+    /// Replaces the text, custom data or mentions of one of this user's messages. Unlike `edit`,
+    /// this call is not queued.
     ///
     /// # Errors
     /// The code `encrypted_only` in an encrypted conversation, where only `edit` works.
@@ -520,9 +523,9 @@ async fn enqueue(
             .push_job(address.clone(), Work::Send(Box::new(staged)), Some(handover), records)
             .await;
         pushed.inspect_err(|error| {
-            // Only delete the file copies after `Unavailable`. After any other error, the job may
-            // have been stored and may still need the copies. If the job was not stored, the next
-            // start deletes them.
+            // Queuing the job failed. Delete the copies of the attached files only if the error is
+            // `Unavailable`. After any other error, the job may have been stored and may still need
+            // the copies. If it was not stored, the copies are deleted at the next start.
             if matches!(error, SynodError::Unavailable { .. }) {
                 shared.remove_copies(&files);
             }

@@ -1,8 +1,9 @@
 //! Chooses the transport for each connection, and saves the tokens when they are renewed.
 //!
-//! - In the foreground, QUIC has a head start over WebSocket.
-//! - If QUIC fails where WebSocket works, UDP is blocked. The next connections then use WebSocket
-//!   at once, for an hour or until the network changes, also after a restart.
+//! - In the foreground, the client tries both QUIC and WebSocket, and QUIC has a head start.
+//! - If QUIC fails but WebSocket works, the client concludes that UDP is blocked. It then uses
+//!   WebSocket at once, for an hour or until the network changes. This is remembered across
+//!   restarts.
 //! - In the background, the connection is a WebSocket that is pinged rarely. A QUIC connection
 //!   cannot be pinged that rarely: a node sets the keep-alive interval before it knows the client,
 //!   and routers forget an idle UDP flow after 30 s.
@@ -43,8 +44,8 @@ impl Network {
         let blocked_for_ms = self
             .session
             .read(|file| file.udp_blocked_until_ms.saturating_sub(entropy::unix_time_ms()));
-        // If more than `UDP_BLOCKED_FOR` remains, the clock was set back, so UDP is not treated as
-        // blocked.
+        // The block is never set for longer than `UDP_BLOCKED_FOR`. If more time than that remains,
+        // the clock must have been set back, so ignore the block.
         let is_udp_blocked = (1..=UDP_BLOCKED_FOR.as_millis()).contains(&blocked_for_ms.into());
         let connection = if self.session.is_in_background() {
             self.websocket(node, KeepAlive::Slow).await?
@@ -117,8 +118,8 @@ impl Connector for Network {
 
     /// Renews the tokens, and saves the new ones before they are used.
     ///
-    /// Otherwise the client could start with the old refresh token after a crash. Using an old
-    /// refresh token after its successor would end the session.
+    /// If they were used first, a crash could make the client restart with the old refresh token.
+    /// The cluster ends the session if an old refresh token is used after its successor has been.
     fn refresh(&self, old: Credentials) -> BoxFuture<'static, Result<Credentials, RestError>> {
         let Network { session, rest, .. } = self.clone();
         Box::pin(async move {

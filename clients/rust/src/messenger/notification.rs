@@ -1,10 +1,10 @@
 //! Supplies the text of a push notification, in a process other than the application's.
 //!
-//! A push names a conversation and a seq. If the application has not received that message, this
-//! module copies the conversation's keys into memory and fetches the messages after the store's
-//! cursor. It applies the MLS handshakes among them, decrypts the one notified message, and then
-//! drops the copy of the keys. Since nothing is stored or confirmed, the application later receives
-//! and decrypts the same messages as usual.
+//! A push notification names a conversation and a seq. If the application has not received that
+//! message, this module copies the conversation's keys into memory and fetches the messages after
+//! the store's cursor. It applies the MLS handshakes among them, decrypts only the message that the
+//! notification is about, and then drops the copy of the keys. Nothing is stored or confirmed, so
+//! the application later receives and decrypts the same messages as usual.
 
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ use crate::{
     Credentials, EncryptionStatus, RestError, UnreadableReason, conversation_ids, relations,
 };
 
-/// The most messages before the notified one that are fetched to find MLS handshakes.
+/// The maximum number of earlier messages that are fetched to find the MLS handshakes that precede
+/// the notification's message.
 const EARLIER_MESSAGES_MAX: u64 = 1000;
 /// Pages are small, because a page of MLS handshakes can have megabytes.
 const PAGE_SIZE: u32 = 50;
@@ -145,8 +146,8 @@ impl Reader {
         }
     }
 
-    /// Returns the conversation's list entry, which has the display names. Gives up if that takes
-    /// long, because the names are not worth delaying the notification.
+    /// Fetches the conversation's list entry, for the display names in it. Returns `None` if the
+    /// request is slow, because the names are not worth delaying the notification.
     async fn names(&mut self, me: &UserId, id: CanonicalId) -> Option<Entry> {
         let path = format!("/v1/conversations/{}", id.conversation);
         let mut entry =
@@ -195,8 +196,8 @@ impl Reader {
     ) -> Result<Option<frames::Message>> {
         let seq = id.seq.0;
         let after = snapshot.delivered.0.clamp(seq.saturating_sub(EARLIER_MESSAGES_MAX), seq - 1);
-        // First fetch only the notified message. The earlier ones are not needed if it is
-        // plaintext.
+        // First fetch only the message that the notification is about. If it is plaintext, the
+        // earlier messages are not needed.
         let Some(mut message) = self.fetch(id, seq - 1).await?.pop() else { return Ok(None) };
         let mut handshakes = Vec::new();
         if EncryptionStatus::of(&message) != EncryptionStatus::Plaintext {
@@ -223,8 +224,9 @@ impl Reader {
             message = frames::Message { device, ..ciphertext.clone() };
             match keys.receive(Duration::ZERO, &message) {
                 Received::NewBody(body) => message.body = Some(*body),
-                // Show nothing. This plaintext arrived after a node claimed to have rewritten an
-                // encrypted history, so only a node can have written it.
+                // Show nothing. This plaintext message has a seq from before encryption was turned
+                // on, but a node has since claimed that the conversation's history was rewritten.
+                // The seq therefore proves nothing, and a node may have forged the message.
                 Received::RewrittenPlaintext => return Ok(None),
                 Received::Plaintext | Received::AlreadyDecrypted => {}
             }

@@ -1,8 +1,9 @@
 //! Subscriptions, through which an application follows a list or a value that changes.
 //!
-//! A view publishes whole snapshots, and only the newest is kept. A listener's diffs are computed
-//! when it asks for them, against the snapshot that it saw last. So a slow listener costs no memory
-//! and blocks nobody: it skips the states that it missed.
+//! A view, such as a timeline, publishes a complete snapshot after each change, and only the newest
+//! snapshot is kept. When a listener asks for an update, the diffs are computed between that
+//! snapshot and the one that the listener saw last. So a slow listener costs no memory and blocks
+//! nobody: it skips the states that it missed.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use crate::Recipient;
 /// The other side of a conversation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Peer {
-    /// The direct conversation with a user. It exists from its first message on.
+    /// The direct conversation with a user. The conversation is created by its first message.
     User {
         /// The user's id.
         id: String,
@@ -69,8 +69,9 @@ impl Address {
         Address::new(me, &peer).ok()
     }
 
-    /// Returns the conversation that a message's user or group names identify, provided that it
-    /// matches the message's conversation id.
+    /// Returns the address of a message's conversation, derived from the message's group, or else
+    /// from its sender and receiver. Returns `None` if the result does not match the conversation
+    /// id in the message.
     pub(super) fn of_message(me: &UserId, message: &frames::Message) -> Option<Address> {
         let other = if message.sender == me.as_str() { &message.receiver } else { &message.sender };
         let group = Some(message.group.as_str()).filter(|group| !group.is_empty());

@@ -10,8 +10,8 @@ use super::{Messenger, Result, values};
 use crate::rest::{RestRequest, encode_segment, parse};
 
 const PUSH_PATH: &str = "/v1/push";
-/// The store key for the id and the target of the last registration. They are kept locally because
-/// the cluster never returns a registration's target.
+/// The store key under which the id and the target of the last push registration are saved. They
+/// are kept locally because the cluster never returns a registration's target.
 const STORED_KEY: &str = "push";
 
 /// Push notifications. The cluster sends them while no device of the user is in the foreground, and

@@ -44,7 +44,8 @@ use crate::{Client, OutgoingMessage, SendError, SendFuture};
 
 /// The most jobs that may wait. It equals the limit on messages in the outbox.
 const JOBS_MAX: usize = 4096;
-/// How many messages upload at the same time. A node allows a user only a few uploads.
+/// The maximum number of messages whose files are uploaded at the same time. A node allows each
+/// user only a few concurrent uploads.
 const UPLOADS_MAX: usize = 3;
 /// The maximum number of jobs other than uploads that have a request in flight at the same time.
 const REQUESTS_MAX: usize = 8;
@@ -70,7 +71,8 @@ pub(super) struct StagedMessage {
     pub(super) files: Vec<StagedFile>,
     /// Whether the message was written to be encrypted. If so, it must never be sent as plaintext.
     pub(super) must_encrypt: bool,
-    /// If this is set, the job only waits for the user to retry or discard it.
+    /// Why the message failed, if it did. A failed job is not run again until the user retries or
+    /// discards it.
     pub(super) failure: Option<Failure>,
 }
 
@@ -83,7 +85,8 @@ pub(super) enum MessageChange {
     Pin(bool),
 }
 
-/// What the user sets on an entry of their conversation list.
+/// A setting that the user makes on an entry of their conversation list, such as pinning or
+/// archiving it.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) enum Mark {
     Pinned(bool),
@@ -323,7 +326,8 @@ impl Shared {
             let client = run.client.clone();
             run.spawn(async move {
                 for upload in staged.files.iter().filter_map(|file| file.upload.as_ref()) {
-                    // If this fails, the cluster discards the upload after a day.
+                    // Ask the cluster to discard the upload. If this request fails, the cluster
+                    // discards the upload by itself after a day.
                     let _ = exchange(&client, &upload.cancellation()).await;
                 }
             });
@@ -408,7 +412,8 @@ pub(super) async fn load(shared: &Shared, client: &Client) -> Result<()> {
     .await
 }
 
-/// Runs the first job of each lane, until the run ends.
+/// Runs queued jobs until the client is suspended or stops. In each lane, only the first job runs
+/// at any time.
 pub(super) async fn work(shared: Arc<Shared>, client: Client) {
     let uploads = Semaphore::new(UPLOADS_MAX);
     let worker = Worker {
@@ -548,8 +553,8 @@ impl Worker<'_> {
     /// Returns whether a message's files must be encrypted.
     async fn is_encrypted(&self, address: &Address, staged: &StagedMessage) -> Result<bool> {
         if staged.files.is_empty() && !staged.must_encrypt {
-            // There are no files to encrypt. The outbox determines whether the message itself must
-            // be encrypted.
+            // The message has no files, so nothing needs to be encrypted here. The outbox later
+            // determines whether the message itself must be encrypted.
             return Ok(false);
         }
         let is_encrypted =
@@ -583,8 +588,8 @@ impl Worker<'_> {
                 staged.files[index].upload = Some(upload.clone());
                 staged.files[index].uploaded = offset;
             });
-            // This write need not be durable. If a power loss undoes it, the upload starts over
-            // with another key.
+            // Save the upload's progress. This write need not be durable: if a power loss undoes
+            // it, the upload starts over with another key.
             values::write(self.client, Vec::from_iter(record)).await?;
             if upload.is_complete {
                 return Ok(());
@@ -615,9 +620,10 @@ impl Worker<'_> {
         let _permit = self.requests.acquire().await;
         let applied = self.client.change_message(address.message(seq)?, op, &id).await?;
         if applied.change > 0 {
-            // When this job ends, the timeline stops applying the queued change and shows the
-            // stored message. So fetch the changed message into the store now. If that fails, the
-            // node still delivers the change a moment later.
+            // While this job is queued, the timeline displays the message with the change applied
+            // locally. Once the job ends, it displays the stored message instead. Fetch the changed
+            // message into the store now, so that the change stays visible. If that fails, the node
+            // still delivers the change a moment later.
             let _ = history::fetch_before(self.client, address, seq + 1, 1).await;
         }
         Ok(())
@@ -630,8 +636,9 @@ impl Worker<'_> {
             Mark::Pinned(is_set) => flag_request(path("pin"), is_set),
             Mark::Archived(is_set) => flag_request(path("archive"), is_set),
             Mark::Unread(is_set) => {
-                // Send any pending read confirmation first. If the confirmation reached the cluster
-                // after this request, it would remove the unread mark again.
+                // Before marking the conversation as unread, send any pending read confirmation.
+                // Reading a conversation removes its unread mark, so a confirmation that reached
+                // the cluster after this request would undo it.
                 let progress = self.client.query_store(move |store| store.progress(id)).await?;
                 if progress.local.read > progress.confirmed.read {
                     self.shared.wait_until_online().await;

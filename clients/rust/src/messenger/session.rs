@@ -64,8 +64,8 @@ impl MessengerOptions {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct SessionFile {
-    /// The id that identifies this directory as one device, whichever JWT of the application's
-    /// issuer it uses.
+    /// Identifies this directory to the cluster as one device, no matter which of the application's
+    /// JWTs the client signs in with.
     installation_id: String,
     /// The user id that the application gave when it signed in.
     pub(super) opened_for: String,
@@ -133,8 +133,8 @@ impl Session {
         let session = self.clone();
         blocking(move || {
             create_private_dir(&session.path(""))?;
-            // Create the database file first, so that only its owner can read it. If SQLite created
-            // it, the file and its log would be readable by everyone.
+            // Create the database file here, with permissions that let only its owner read it. If
+            // SQLite created it, the file and its log would be readable by everyone.
             let path = session.store_path();
             let mut options = File::options();
             #[cfg(unix)]

@@ -1,5 +1,5 @@
-//! The state that is shared by a [`Messenger`](super::Messenger), its method groups, its views and
-//! its tasks.
+//! The state that is shared by a [`Messenger`](super::Messenger), its method groups (such as
+//! `Messages`), its views and its tasks.
 //!
 //! The underlying [`Client`] exists only during a *run*, which lasts from the start or a `resume`
 //! until the next `suspend` or stop. This module holds the state that must outlast a run.
@@ -41,8 +41,8 @@ const OFFLINE_WAIT: Duration = Duration::from_secs(2);
 pub(super) enum Scope {
     /// Anything that the device has of this conversation.
     Conversation(ConversationId),
-    /// The cluster has more messages in this conversation than it delivered, so the conversation's
-    /// end must be fetched.
+    /// The cluster has messages in this conversation that it did not deliver, so the conversation's
+    /// newest messages must be fetched.
     Outdated(ConversationId),
     /// The set of conversations in the list, or the unread total.
     List,
@@ -180,10 +180,10 @@ impl Shared {
         let _ = self.connection.subscribe().wait_for(is_online).await;
     }
 
-    /// Fails if the client is offline and stays offline for a moment.
+    /// Fails if the client is offline and does not come online within `OFFLINE_WAIT`.
     ///
-    /// Without this check, a request would be retried until its timeout, and the user would wait
-    /// for a failure that is already known.
+    /// Without this check, a request would be retried until its timeout, although the client
+    /// already knows that it cannot reach a node.
     pub(super) async fn check_reachable(&self) -> Result<()> {
         if matches!(self.connection(), ConnectionState::Offline { .. }) {
             let _ = tokio::time::timeout(OFFLINE_WAIT, self.wait_until_online()).await;

@@ -52,7 +52,7 @@ pub struct StreamedAnswer {
 #[derive(Debug)]
 struct Poster {
     end: CancellationToken,
-    /// The task's result says whether it has posted any partial message.
+    /// The task that posts the partial messages. It returns whether it has posted any.
     task: JoinHandle<bool>,
 }
 
@@ -60,9 +60,9 @@ impl Messages {
     /// Starts streaming a message: connected members see its text grow. `message` supplies the
     /// start of the text and the other fields.
     ///
-    /// Nothing authenticates a partial message. So the members of an encrypted conversation see a
-    /// typing indicator instead, and then the whole message. The members of a channel see only the
-    /// whole message.
+    /// Partial messages are not authenticated, so they are not used in an encrypted conversation.
+    /// Its members see a typing indicator instead, and then the whole message. The members of a
+    /// channel see only the whole message.
     pub async fn stream(&self, peer: &Peer, mut message: NewMessage) -> Result<StreamedAnswer> {
         let (shared, address) = (self.0.shared.clone(), self.0.shared.address(peer)?);
         let message_id = message.assign_id()?.to_string();
@@ -186,8 +186,8 @@ fn withdrawal(address: &Address, message_id: &str) -> RestRequest<'static> {
     ))
 }
 
-/// Posts the whole text whenever it has changed. If one partial message is lost, the next one
-/// replaces it.
+/// Posts a partial message each time the text has changed. Each one contains the whole text so far,
+/// so the next one makes up for any that is lost.
 async fn post_partials(
     shared: Arc<Shared>,
     address: Address,

@@ -1,9 +1,9 @@
 //! A view of the messages of a thread.
 //!
-//! The cluster lists the replies of an unencrypted thread, and they are then fetched into the store
-//! like any other message. But the cluster cannot see which encrypted messages belong to a thread.
-//! So the view also searches the store: once from the thread's first message on, and afterwards
-//! only the new messages.
+//! For an unencrypted thread, the cluster lists the replies, and the view fetches them into the
+//! store like any other message. But the cluster cannot see which encrypted messages belong to a
+//! thread, so the view also searches the store for replies. The first search covers every message
+//! since the start of the thread. Later searches cover only the new messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -152,8 +152,8 @@ impl View for ThreadView {
 
     fn note(&mut self, scope: Scope) -> bool {
         if scope == Scope::Outdated(self.address.id) {
-            // Start over, because the store may have lost the replies, or the key backup may have
-            // supplied old ones.
+            // Forget the known replies and search again from the start of the thread. The store may
+            // have lost those replies, or the key backup may have made older replies readable.
             self.seqs = BTreeSet::from([self.root.seq.0]);
             (self.searched_up_to, self.listed_up_to, self.wants_page) =
                 (self.root.seq.0, None, true);

@@ -1,9 +1,10 @@
 //! The messages of a conversation as a screen shows them.
 //!
-//! A timeline is a window on the store: the newest stored messages before some seq. Seqs are
-//! consecutive, so the window can tell which messages are missing. Suppose that the store has 1 to
-//! 20 and 900, because a node has skipped the backlog between them. A window of 50 first shows 1 to
-//! 20, a gap and 900. It fetches the page before 900, and then has 851 to 900.
+//! A timeline is a window on the store: it holds the newest stored messages before some seq. Seqs
+//! are consecutive, so the window can tell which messages are missing. Suppose that the store has
+//! messages 1 to 20 and message 900, because a node has skipped those in between. A window of 50
+//! messages first shows 1 to 20, a gap, and 900. It then fetches the page before 900, and shows 851
+//! to 900.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ const PARTIALS_MAX: usize = 8;
 ///
 /// It must poll because no frame announces an expiry.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause before fetching a page again if the store did not keep it.
+/// The delay before the same page is fetched a second time in a row, which happens if the store did
+/// not keep it.
 const REFETCH_DELAY: Duration = Duration::from_secs(1);
 
 /// One row of a timeline or a thread.
@@ -55,7 +57,7 @@ pub enum ItemContent {
         /// The message.
         message: Message,
     },
-    /// An own message that waits to be sent, or was refused.
+    /// One of this user's messages that is waiting to be sent, or was refused.
     Outgoing {
         /// The message.
         message: PendingMessage,
@@ -222,16 +224,18 @@ struct TimelineView {
     address: Address,
     page_size: u64,
     window: Window,
-    /// The number of messages in the previous read, and the seq of the last of them.
+    /// The number of messages that the window had when it was last read, and the seq of the last of
+    /// them.
     shown: (u64, u64),
     /// The conversation's last seq, as a node last reported it.
     cluster_last: u64,
     /// The seqs that the cluster does not show this user, such as those from before they joined.
     absent: Vec<RangeInclusive<u64>>,
-    /// When the cluster was last asked for the conversation's end. `None` if it must be asked.
+    /// When the cluster was last asked for the conversation's last seq. `None` if the cluster must
+    /// be asked again.
     checked_at: Option<Instant>,
-    /// Incremented whenever the conversation's end must be checked again. The answer to a check
-    /// that started before the last increment is ignored.
+    /// Incremented whenever the conversation's last seq must be fetched again, for example after a
+    /// reconnect. A fetch that started before the latest increment does not set `checked_at`.
     connections: u64,
     /// The `before` of the last page that was fetched.
     last_fetch: Option<u64>,
@@ -239,8 +243,8 @@ struct TimelineView {
 }
 
 impl TimelineView {
-    /// Returns the last range of seqs between `after` and `before` that is worth fetching, which
-    /// excludes the seqs that are known to be `absent`.
+    /// Returns the last contiguous range of seqs that lies strictly between `after` and `before`
+    /// and has no seq listed in `absent`. These are the seqs that are worth fetching.
     fn missing_between(&self, after: u64, before: u64) -> Option<RangeInclusive<u64>> {
         let mut last = before.checked_sub(1)?;
         while let Some(range) = self.absent.iter().find(|range| range.contains(&last)) {
@@ -255,8 +259,8 @@ impl TimelineView {
         (last > floor).then(|| floor + 1..=last)
     }
 
-    /// Updates what is known about missing seqs from `page`, which was requested to end before
-    /// `before`.
+    /// Updates `cluster_last` and `absent` from a fetched `page`. The page was requested to end
+    /// just before the seq `before`.
     fn on_page(&mut self, before: u64, page: &MessagePage) {
         self.cluster_last = page.last_seq.0;
         let first = page.messages.last().map_or(0, |message| message.seq).saturating_add(1);
@@ -267,8 +271,9 @@ impl TimelineView {
         }
     }
 
-    /// Returns a fetch of the conversation's list entry and of its last `limit` messages. If the
-    /// store has no messages, the caller asks for a whole page.
+    /// Returns a fetch that finds the conversation's current end, by requesting its last `limit`
+    /// messages and its list entry. If the store has no messages, the caller passes a whole page as
+    /// `limit`.
     fn check_end(&self, shared: &Arc<Shared>, limit: u64) -> Fetch<Self> {
         let (shared, address, connections) =
             (shared.clone(), self.address.clone(), self.connections);
@@ -277,8 +282,8 @@ impl TimelineView {
             let page = shared.with_client(|client| async move {
                 let limit = limit.min(PAGE_MAX.into()) as u32;
                 let page = history::fetch_before(&client, address, u64::MAX, limit);
-                // Ignore a failure to fetch the entry. The header can be shown without it, and the
-                // list's task tries again.
+                // Ignore a failure to fetch the list entry. The conversation's header can be shown
+                // without it, and the conversation list's background task tries again.
                 tokio::join!(page, list::fetch_entry(shared, &client, address.id)).0
             });
             let page = page.await?;
@@ -333,8 +338,8 @@ impl TimelineView {
         let select =
             move |store: &mut dyn Store| Ok(vec![crate::timeline::page(store, id, before, limit)?]);
         let mut stored = StoredMessages::read(shared, &shared.client()?, id, select).await?;
-        // `span` also counts seqs that are hidden or missing, so the page may start before the
-        // window. Trim it.
+        // Drop the messages that precede the window. `span` is a count of seqs, including hidden
+        // and missing ones, so the query may have returned more messages than the window covers.
         let counted = stored
             .frames
             .iter()
@@ -460,7 +465,8 @@ impl View for TimelineView {
     }
 }
 
-/// Returns the row of a stored message, if it has one. `device` is this device.
+/// Returns the timeline row for a stored message, or `None` if the message is not shown. `device`
+/// is this device's id.
 pub(super) fn stored_item(
     shared: &Shared,
     address: &Address,

@@ -84,8 +84,8 @@ impl StagedFile {
         Ok(StagedFile { copy, name, media_type, size, media, upload: None, uploaded: 0 })
     }
 
-    /// Returns the file's upload, if it has one and that upload's encryption matches
-    /// `is_encrypted`.
+    /// Returns the file's existing upload if it can be continued. That requires the upload to be
+    /// encrypted if `is_encrypted` is true, and unencrypted otherwise.
     pub(super) fn usable_upload(&self, is_encrypted: bool) -> Option<&Upload> {
         self.upload.as_ref().filter(|upload| upload.key.is_some() == is_encrypted)
     }

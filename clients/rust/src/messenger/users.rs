@@ -83,7 +83,8 @@ impl Users {
         Ok(self.0.shared.get_or_stored::<api::Profile>(&path, &key).await?.into())
     }
 
-    /// Returns the image of a profile's `avatar`. Each version is downloaded once.
+    /// Returns the image of a user's avatar, given the `version` from the profile's `avatar` field.
+    /// Each version is downloaded only once.
     pub async fn avatar(&self, user_id: &str, version: &str) -> Result<Vec<u8>> {
         load_avatar(&self.0, format!("{}/avatar", user_path("users", user_id)?), version).await
     }
@@ -157,8 +158,8 @@ pub(super) async fn load_avatar(
         messenger.shared.fetch_bytes(RestRequest::new(Method::GET, path, None)).await?.to_vec();
     blocking(move || {
         create_private_dir(&directory)?;
-        // Delete the avatars beyond the limit. The file names are hashes, so the choice is
-        // effectively random.
+        // Make room for the new avatar by deleting those beyond the limit. The file names are
+        // hashes, so the choice of which to delete is effectively random.
         for old in std::fs::read_dir(&directory)
             .into_iter()
             .flatten()
@@ -211,7 +212,8 @@ impl PresenceState {
     }
 }
 
-/// Sends the node the combined list of users that the watchers watch, whenever that list changes.
+/// Tells the node which users' presence to report. It sends the union of all watchers' users, and
+/// sends it again whenever it changes.
 pub(super) async fn keep_watching(shared: Arc<Shared>, client: Client) {
     let mut is_watching = false;
     loop {

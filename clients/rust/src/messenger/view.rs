@@ -21,8 +21,8 @@ use super::{ConnectionState, Result, SynodError};
 /// Changes that occur within this delay are handled by a single read. The delay is shorter than one
 /// display frame.
 const COALESCE_DELAY: Duration = Duration::from_millis(10);
-/// The scope of change that a view assumes if it was too slow and has missed notifications. The
-/// view then behaves as it does after a reconnect, when anything may have changed too.
+/// The scope that is passed to a view that was too slow and has missed notifications. Anything may
+/// have changed, so the view does the same as after a reconnect.
 const ANYTHING: Scope = Scope::Connection;
 
 /// A list or value for the application, which is computed from the store and from the client's
@@ -59,7 +59,8 @@ impl<V: View> Reading<V> {
 
 type Request<V> = (Edit<V>, oneshot::Sender<Result<()>>);
 
-/// A handle to a view's task, which ends with its last handle and subscription.
+/// A handle to a view's task. The task ends when its last handle and its last subscription have
+/// been dropped.
 pub(super) struct ViewHandle<V: View> {
     pub(super) latest: watch::Receiver<Latest<V::Item, V::Status>>,
     requests: mpsc::UnboundedSender<Request<V>>,
@@ -160,7 +161,8 @@ impl<V: View> ViewTask<V> {
         }
     }
 
-    /// Reads the view, publishes it, and starts the fetch that it asks for.
+    /// Recomputes the view's contents and publishes them. If the view needs data from the cluster,
+    /// also starts that fetch.
     async fn refresh(&mut self) {
         loop {
             match self.changes.try_recv() {

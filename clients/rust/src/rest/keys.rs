@@ -137,8 +137,9 @@ impl RestClient {
     ) -> Result<DeviceList, RestError> {
         let mut list = DeviceList::parse(user, &self.fetch_packages(token, user).await?);
         if needs_identity && !list.has_identity() {
-            // One result is enough, because the identity's entry sorts before all other entries
-            // whose id has the same prefix.
+            // Check whether the key backup has an entry for this user's identity. The query matches
+            // entry ids by prefix, but one result is enough, because an exact match sorts before
+            // all longer ids.
             let id = identity_entry_id(user);
             let path = format!("{ENTRIES_PATH}?prefix={}&limit=1", encode_segment(&id));
             let is_backed_up = match self.fetch_json::<KeyBackupPage>(token, &path).await {

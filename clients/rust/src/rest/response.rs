@@ -89,8 +89,9 @@ pub(super) fn parse_login(body: &[u8], user: &UserId) -> Result<Credentials, Res
 /// Parses the response to a login or refresh. A refresh may omit the user and device, which are
 /// then taken from `old`.
 ///
-/// A refresh must not change the user or the device. The application saves the credentials, so at
-/// its next start the store and the keys would be used for that other user or device.
+/// A response to a refresh is rejected if it names a different user or device. The application
+/// saves the credentials, so accepting it would make the next start use this device's store and
+/// keys for that other user or device.
 pub(crate) fn parse_credentials(
     body: &[u8],
     old: Option<&Credentials>,

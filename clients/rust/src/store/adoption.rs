@@ -30,7 +30,8 @@ impl StoredState {
     pub fn adoption_records(&self, previous: DeviceId) -> Vec<Record> {
         // Reset the backup marks, because the new device may have to use another key backup.
         let mut records = vec![Record::ResumeToken(String::new()), Record::KeyBackupReset];
-        // Stores of version 0.2 do not say to which device their secrets belong.
+        // Record that the secrets were made for `previous`, unless the store already names their
+        // device. Stores written by version 0.2 do not name it.
         if !self.secrets.iter().any(|(name, _)| name == DEVICE_SECRET) {
             let name = DEVICE_SECRET.to_vec();
             let value = Some(format!("{:016x}", previous.0).into_bytes());
@@ -52,9 +53,9 @@ impl StoredState {
     }
 
     fn adopt_outbox(&self) -> Vec<Record> {
-        // A message may have been sent if it has an order number. But while a conversation's
-        // numbering is unknown, its first message is sent without a number, so that message may
-        // have been sent too.
+        // Find the outbox messages that the previous device may already have sent. That is any
+        // message with an order number. It is also the first message of a conversation whose next
+        // order number is unknown, because the client sends that message without a number.
         let unnumbered = self.conversations.iter().filter(|progress| progress.next_order.is_none());
         let mut unnumbered: BTreeSet<_> =
             unnumbered.map(|progress| progress.conversation).collect();

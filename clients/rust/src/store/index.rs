@@ -1,5 +1,8 @@
-//! Index rules shared by all stores: which message a relation belongs to, and what the key backup
-//! has to do for each message. The index changes in the same transaction as the messages.
+//! Maintains the message index, with rules that all stores share.
+//!
+//! For each encrypted message, the index records what the key backup still has to do (its backup
+//! mark). For a relation, which is an encrypted edit or reaction, it also records the target
+//! message. The index changes in the same transaction as the messages.
 
 use chat::{CanonicalId, ConversationId, Seq};
 use e2ee::status::{self as encryption_status, is_deleted};
@@ -37,8 +40,8 @@ pub(super) trait MessageTable {
     /// any.
     fn clear_rows(&mut self, last: CanonicalId) -> Result<bool, Self::Error>;
 
-    /// Keeps a change whose message `id` is not stored yet, provided that its conversation has a
-    /// message in the outbox.
+    /// Saves a change to the message `id`, which is not stored yet, so that it can be applied
+    /// later. Does nothing if the conversation has no message in the outbox.
     fn keep_early_change(
         &mut self,
         id: CanonicalId,
@@ -121,8 +124,8 @@ pub(super) fn expire<T: MessageTable>(table: &mut T, last: CanonicalId) -> Resul
     Ok(())
 }
 
-/// Fills in a stored message that cannot be decrypted from its backup entry, provided that the
-/// entry matches the message.
+/// Restores the content of a stored message that this device cannot decrypt, using the message's
+/// backup entry. Does nothing unless the entry matches the message.
 pub(super) fn restore<T: MessageTable>(
     table: &mut T,
     id: CanonicalId,

@@ -36,7 +36,8 @@ struct MemoryState {
     rows: BTreeMap<CanonicalId, (KeyBackupMark, Option<Seq>)>,
     /// The number of the last change applied in each conversation.
     last_change: BTreeMap<ConversationId, u64>,
-    /// Changes whose message is not stored. That message may still be in the outbox.
+    /// Changes, such as edits and deletions, to messages that are not stored yet. They are kept
+    /// because the message may still be in the outbox.
     early_changes: BTreeMap<ConversationId, Vec<frames::Change>>,
     secrets: BTreeMap<(Option<ConversationId>, Vec<u8>), Vec<u8>>,
     values: BTreeMap<String, Vec<u8>>,

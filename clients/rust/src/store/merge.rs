@@ -9,10 +9,11 @@ use proto::frames::{self, MessageState, change_kind::Kind};
 use super::{OutboxMessage, StoreOwner};
 use crate::{EncryptionStatus, SendReceipt};
 
-/// Builds the history entry for an acknowledged outbox message.
+/// Builds the history entry for an outbox message that the cluster has acknowledged.
 ///
-/// `early_changes` arrived before the acknowledgement, and those that target the message are
-/// applied in order. The entry's chain value stays empty until a node delivers the message.
+/// `early_changes` are the edits, deletions and reactions that arrived before the acknowledgement.
+/// Those that target this message are applied in order. The entry's hash chain value stays empty
+/// until a node delivers the message.
 pub(super) fn sent_message(
     owner: &StoreOwner,
     send: OutboxMessage,
@@ -66,16 +67,19 @@ pub(super) fn merge_copies(
         _ => stored.message_id == received.message_id && stored.device == received.device,
     };
     if encryption_status::is_notice(&stored) {
-        // A stored notice (a handshake that the user must see) is kept even if the received copy
-        // differs. The exception is a notice without a chain value, which the history check cannot
-        // compare with the cluster. Reporting the conflict is then the only way to detect that a
-        // restore has lost the handshake.
+        // The stored message is a notice: a handshake that the user must see. It is kept even if
+        // the received copy is a different message, and normally no conflict is reported.
+        //
+        // The exception is a notice without a hash chain value. The history check cannot compare
+        // such a notice with the cluster, so reporting a conflict here is the only way to detect
+        // that a restore of the cluster has lost the handshake.
         return (same || !stored.chain.is_empty()).then(|| keep_notice(stored, received, same));
     }
     if encryption_status::is_notice(received) {
         return Some(keep_notice(received.clone(), &stored, same));
     }
-    // A copy without a chain value comes from the outbox, and never replaces a copy from a node.
+    // Decide whether the received copy is older than the stored one. A copy without a hash chain
+    // value was built from the outbox, and never replaces a copy that came from a node.
     let is_stale = (received.chain.is_empty() && !stored.chain.is_empty())
         || version_key(received) < version_key(&stored);
     let (mut newer, older) = match (same, is_stale) {
@@ -86,8 +90,9 @@ pub(super) fn merge_copies(
     if newer.chain.is_empty() {
         newer.chain.clone_from(&older.chain);
     }
-    // A message can be decrypted only once, and nodes have only the ciphertext. Retain the
-    // decrypted body unless the message was deleted. A handshake cannot be deleted.
+    // Keep the older copy's decrypted body, because a message can be decrypted only once and nodes
+    // have only the ciphertext. The exception is a message that has been deleted. A handshake
+    // cannot be deleted, so a deletion of one is ignored here.
     let is_deleted = encryption_status::is_deleted(&newer)
         && EncryptionStatus::of(&older) != EncryptionStatus::Handshake;
     if !is_deleted
@@ -148,9 +153,10 @@ pub(crate) fn apply_change(message: &mut frames::Message, change: &frames::Chang
     let is_encrypted = status != EncryptionStatus::Plaintext;
     let state = message.state.get_or_insert_with(MessageState::default);
     match what {
-        // Timestamps are monotonic within a conversation, so an earlier edit is stale.
+        // Ignore the edit if the message is deleted or already has a later edit. Timestamps are
+        // monotonic within a conversation, so they show which edit is later.
         Kind::Edited(_) if state.deleted || state.edited_at_ms > change.at_ms => {}
-        // Edits are plaintext, so they must not alter an encrypted message.
+        // This kind of edit is plaintext, so it must not alter an encrypted message.
         Kind::Edited(_) if is_encrypted => {}
         Kind::Edited(edited) => {
             state.edits += u32::from(state.edited_at_ms < change.at_ms);

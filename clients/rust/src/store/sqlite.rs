@@ -31,9 +31,9 @@ const APPLICATION_ID: u32 = 0x5379_6e64;
 const SCHEMA_VERSION: u32 = 6;
 /// The schema version that client version 0.2 wrote.
 ///
-/// It has the same tables, and the keyring can read its secrets. But version 0.2 cannot read the
-/// secrets that are written now. Opening such a store therefore raises its schema version, so that
-/// version 0.2 refuses it afterwards.
+/// That schema has the same tables as the current one, and the current keyring can read its
+/// secrets. But client 0.2 cannot read the secrets that the current keyring writes. Opening such a
+/// store therefore raises its schema version, so that client 0.2 refuses to open it afterwards.
 const PREVIOUS_SCHEMA_VERSION: u32 = 5;
 /// Messages written between checks of the size limit. Each check scans an index.
 const MESSAGES_PER_EVICTION_CHECK: u64 = 1000;
@@ -49,7 +49,8 @@ pub struct SqliteStore {
     commit_mode: Option<CommitMode>,
     messages_max: u64,
     messages_since_eviction_check: u64,
-    /// Declared last, so that the database is closed before the lock is released.
+    /// Holds the lock that keeps other writers out. This field is declared last, so that the
+    /// database is closed before the lock is released.
     _writer_lock: Connection,
 }
 
@@ -137,15 +138,18 @@ impl SqliteStore {
         &mut self.connection
     }
 
-    /// Empties the store for another user, in one transaction. That deletes the previous user's
-    /// identity, verifications and unsent messages, so check [`Store::pending`] first. Call
-    /// [`Store::load`] afterwards.
+    /// Empties the store so that another user can use it, in one transaction.
     ///
-    /// It does nothing if `owner` is the same user, whose new device adopts the store in `load`.
+    /// This deletes the previous user's identity, verifications and unsent messages, so check
+    /// [`Store::pending`] first. Call [`Store::load`] afterwards.
+    ///
+    /// Does nothing if `owner` is a device of the same user. In that case `load` hands the store
+    /// over to the new device.
     ///
     /// # Errors
-    /// [`StoreError::OtherAccount`] if the store holds decrypted messages, because no node can supply
-    /// their plaintext again. [`StoreError::Failed`] or [`StoreError::Corrupt`] if the database fails.
+    /// [`StoreError::OtherAccount`] if the store holds decrypted messages, because no node can
+    /// supply their plaintext again. [`StoreError::Failed`] or [`StoreError::Corrupt`] if the
+    /// database fails.
     pub fn transfer_to(&mut self, owner: &StoreOwner) -> Result<(), StoreError> {
         let stored_owner = read::owner(&self.connection)?;
         let Some(previous) = stored_owner.filter(|previous| previous.user != owner.user) else {

@@ -54,8 +54,10 @@ impl ConnectionPool {
         }
     }
 
-    /// Returns the connections that have sent or received data since both their last complete frame
-    /// and the previous call.
+    /// Returns the connections that are transferring data but have not completed a frame.
+    ///
+    /// A connection qualifies if it has sent or received data since its last complete frame or
+    /// since the previous call, whichever is later.
     pub(super) fn take_progress(&mut self) -> impl Iterator<Item = ConnectionId> {
         self.connections.iter_mut().filter_map(|conn| {
             let before = std::mem::replace(&mut conn.activity, conn.reader.activity());

@@ -37,15 +37,15 @@ pub(crate) enum KeysCommand {
     },
     /// Adds these users' devices to the MLS group.
     AddMembers { conversation: ConversationId, users: Vec<UserId> },
-    /// Joins the MLS group, if there is one, of a group that this user has just joined.
+    /// The user has just joined a group. If the group is encrypted, joins its MLS group.
     JoinGroup { conversation: ConversationId, to: SendTarget },
     /// Withdraws a request for encryption.
     CancelEncryption {
         conversation: ConversationId,
         reply: oneshot::Sender<Result<(), EncryptError>>,
     },
-    /// Withdraws a request for encryption that the cluster has refused. Sent once the caller of
-    /// `encrypt` is about to get the refusal.
+    /// Withdraws a request for encryption that the cluster has refused. `Client::encrypt` sends
+    /// this just before it returns the refusal to its caller.
     AcceptRefusal(ConversationId),
     /// Reports whether a conversation is encrypted, if that is known.
     IsEncrypted {
@@ -89,11 +89,12 @@ pub(super) struct KeyRequestSet {
     pub(super) rest: Option<Arc<RestClient>>,
     in_flight: FuturesUnordered<BoxFuture<'static, KeyReply>>,
     publish_waiters: Vec<PublishWaiter>,
-    /// Replies to callers that contain results from the keyring. They are held back until the end
-    /// of this loop iteration.
+    /// Replies that carry a result from the keyring. They are not sent to their callers until the
+    /// end of this loop iteration.
     ///
-    /// If a secret could not be read, the keyring may have reported an encrypted conversation as
-    /// unencrypted. Such a failure is only detected at the end of the iteration.
+    /// The reason is that the result may be wrong. If a secret could not be read from the store,
+    /// the keyring may have reported an encrypted conversation as unencrypted. Such a failure is
+    /// only detected at the end of the iteration.
     replies: Vec<ReplyFn>,
 }
 
@@ -209,8 +210,8 @@ impl ClientTask {
         }
     }
 
-    /// Drops the unsent edits and reactions whose stored target is deleted. Returns whether there
-    /// were any.
+    /// Removes from the outbox the encrypted edits and reactions whose target message is deleted,
+    /// according to the store. Returns whether there were any.
     pub(super) async fn drop_obsolete_relations(&mut self) -> bool {
         let mut has_dropped = false;
         for id in self.core.relation_targets() {

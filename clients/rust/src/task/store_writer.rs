@@ -189,8 +189,9 @@ impl StoreWriter {
         self.run_blocking(move |store| timeline::message(store, id)).await.ok()?
     }
 
-    /// Narrows the unreadable range of a confirmation, by removing the messages that `user` can
-    /// read on this device. If the store cannot be read, the whole range remains.
+    /// Narrows the range of messages that a read confirmation reports as unreadable. It removes the
+    /// messages that `user` can read on this device. If the store cannot be read, the range is left
+    /// as it is.
     pub(super) async fn narrow_unreadable(&mut self, user: UserId, confirm: &mut frames::Confirm) {
         let Ok(conversation) = ConversationId::from_bytes(&confirm.conversation) else { return };
         let Some(range) = confirm.unreadable.first() else { return };

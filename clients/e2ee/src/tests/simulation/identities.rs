@@ -1,4 +1,5 @@
-//! Harness actions for cross-signing: what a user does, and how a node lies about key packages.
+//! Test harness methods for cross-signing. They act as a user, or as a node that lies about key
+//! packages.
 
 use prost::Message as _;
 use proto::frames::CrossSigning;
@@ -24,7 +25,8 @@ impl Simulation {
         true
     }
 
-    /// Lets `seconds` pass, and returns the seconds at which the device looks up a user.
+    /// Advances the clock by `seconds`, one second at a time. Returns the second in which each of
+    /// the device's user lookups happened.
     pub(crate) fn lookup_times(&mut self, index: usize, seconds: u64) -> Vec<u64> {
         let mut times = Vec::new();
         for second in 1..=seconds {
@@ -151,7 +153,7 @@ impl Simulation {
         index
     }
 
-    /// Makes the device join by an external commit, whatever its own checks would say.
+    /// Makes the device join by an external commit, even if its own checks would prevent that.
     pub(crate) fn force_join(&mut self, index: usize, tampering: Option<Tampering>) {
         let keys = &mut self.devices[index].keys;
         let state = keys.groups.get_mut(self.id);

@@ -3,7 +3,8 @@
 use super::*;
 
 impl Simulation {
-    /// Signs the device out, and starts a new device of the same user on its store.
+    /// Signs the device out, and starts a new device of the same user that reuses the old device's
+    /// store.
     pub(crate) fn sign_in_again(&mut self, index: usize) {
         self.packages.remove(&self.devices[index].identity);
         self.devices[index].identity.device.0 += 1000;

@@ -29,7 +29,8 @@ impl Outbox {
         self.mark_dirty(conversation);
     }
 
-    /// Returns each conversation with queued messages, and the recipient that the first one names.
+    /// Returns each conversation that has queued messages, together with the recipient of its first
+    /// queued message.
     pub(in crate::core) fn recipients(&self) -> Vec<(ConversationId, SendTarget)> {
         let first = |queue: &SendQueue| queue.sends.front().map(|send| send.request.to.clone());
         self.queues.iter().filter_map(|(id, queue)| Some((*id, first(queue)?))).collect()

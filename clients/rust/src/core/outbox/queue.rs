@@ -1,5 +1,9 @@
-//! The send queue of one conversation. Decides which message to write next, and with which order
-//! number and predecessor.
+//! The send queue of one conversation. It decides which message to write to the connection next.
+//!
+//! The queue also sets two fields that let the cluster keep messages in order. The order number is
+//! the device's own count of its messages to the conversation. The predecessor identifies the
+//! device's message that must be stored directly before this one. The numbering is "known" while
+//! the queue knows the next order number.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -111,8 +115,8 @@ pub(super) struct SendQueue {
     pub(super) sends: VecDeque<PendingSend>,
     /// The order number for the next unnumbered message, or `None` if it is unknown.
     next_order: Option<u64>,
-    /// The highest order number that is known to be stored. Responses can arrive in any order, so
-    /// numbering continues above it.
+    /// The highest order number that the cluster is known to have stored. Responses can arrive in
+    /// any order, so numbering continues from this maximum, not from the latest response.
     highest_order: u64,
     /// The fingerprint of this device's last stored message, as far as the queue knows. If it is
     /// wrong, the cluster refuses the next send, and the refusal supplies the right value.
@@ -139,8 +143,8 @@ impl SendQueue {
         self.highest_order = 0;
     }
 
-    /// Restores the order number of the message that was pushed last. It is reused only if the
-    /// numbering is still known.
+    /// Gives the most recently queued message the order number that the store saved for it. The
+    /// message is sent with that number only if the numbering is still known.
     pub(super) fn restore_order(&mut self, order: Option<OrderNumber>) {
         let numbering_known = self.next_order.is_some();
         let index = self.sends.len().checked_sub(1).expect("a message was just pushed");
@@ -161,8 +165,9 @@ impl SendQueue {
             self.persisted = (next, highest_order);
             records.push(Record::OrderCounter { conversation, next, highest: highest_order });
         }
-        // An order number from an earlier generation is never sent again, whatever happened to the
-        // attempt that used it. So such a message is stored without a number.
+        // Once the numbering has been invalidated, an order number from an earlier generation is
+        // never sent again, whatever happened to the attempt that used it. A message that still has
+        // such a number is therefore saved without one.
         let generation = self.generation;
         let current_order =
             |send: &PendingSend| send.request.order.filter(|_| send.generation == generation);
@@ -251,8 +256,8 @@ impl SendQueue {
         }
     }
 
-    /// Handles a refusal which says that the device's last stored message is `last`, and not the
-    /// predecessor that the attempt named.
+    /// Handles the cluster's refusal of a message that named the wrong predecessor. `last` is the
+    /// fingerprint of the message that the cluster actually stored last for this device.
     pub(super) fn on_wrong_predecessor(&mut self, ticket: Ticket, last: Fingerprint) {
         self.last_stored = last;
         match self.sends.front_mut().filter(|head| head.ticket == ticket) {
@@ -275,8 +280,8 @@ impl SendQueue {
 
     /// If the first message in the queue is blocked, unblocks it and invalidates the numbering.
     ///
-    /// It was refused as out of order although no queued message precedes it, so its order number
-    /// must be wrong.
+    /// A blocked message was refused as out of order, and normally waits for an earlier message.
+    /// The first message has no earlier one to wait for, so its order number must be wrong.
     fn unblock_head(&mut self) {
         if self.sends.front().is_some_and(|send| send.state == SendState::Blocked) {
             self.sends[0].state = SendState::Ready;
@@ -286,9 +291,10 @@ impl SendQueue {
 
     /// Invalidates the numbering if the first message has no order number but the second has one.
     ///
-    /// That happens when a late response to a later message establishes the numbering. Any number
-    /// assigned to the first message now would be too high, so it must be sent without one and
-    /// deduplicated by id.
+    /// That happens when the response to a later message arrives late and makes the numbering known
+    /// again. Any number assigned to the first message now would be higher than the second
+    /// message's. So the first message must be sent without a number, and the cluster deduplicates
+    /// it by id.
     fn check_unnumbered_head(&mut self) {
         let (Some(head), Some(second)) = (self.sends.front(), self.sends.get(1)) else { return };
         let is_numbered =
@@ -339,10 +345,10 @@ impl SendQueue {
         }
     }
 
-    /// Whether all errors so far are specific to the current node, so that another node can be
-    /// tried at once.
+    /// Whether every error that the queued messages last received is specific to the current node.
+    /// If so, the client can try another node at once.
     ///
-    /// These are the errors of a node that could not reach a leader, or that did not learn the
+    /// An error is specific to a node if the node could not reach a leader, or did not learn the
     /// outcome of the write.
     pub(super) fn has_only_node_errors(&self) -> bool {
         let mut problems = self.sends.iter().filter_map(|send| send.last_problem.as_ref());
@@ -372,9 +378,9 @@ impl SendQueue {
         let send = self.remove(ticket);
         let order = stored.order;
         if self.next_order.is_none() && send.request.order.is_none() && !stored.duplicate {
-            // The cluster has just assigned this number, so it is the device's latest. Use it even
-            // if a higher one was seen before, since that one belongs to history that the cluster
-            // has lost.
+            // The message was sent without an order number and the cluster has just assigned one,
+            // so `order` is the device's latest number. Use it even if `highest_order` is higher:
+            // the higher number then belongs to history that the cluster has lost.
             self.highest_order = order;
         }
         // A response can carry a lower number than those seen before, if it is for a duplicate or

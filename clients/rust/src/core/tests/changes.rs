@@ -1,4 +1,5 @@
-//! Tests of change delivery and confirmation, resume tokens, and the presence watch list.
+//! Tests of how changes (edits, deletions, reactions and group updates) are delivered and
+//! confirmed. Also tests resume tokens and the presence watch list.
 
 use super::*;
 

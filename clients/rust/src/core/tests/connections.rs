@@ -219,7 +219,8 @@ fn nodes_are_discovered_from_welcome() {
     harness.disconnect(first);
     assert_eq!(fail_dials(&mut harness, 2), [1, 5]);
 
-    // In a later run, none of the configured nodes is in the cluster any more.
+    // Simulate a later run of the client, by which time all the configured nodes have left the
+    // cluster.
     let mut harness = Harness::new(2);
     harness.core.restore(StoredState { nodes: vec![node(7405)], ..StoredState::default() });
     let (id, _) = harness.dialled.pop_front().expect("dialled before the restore");

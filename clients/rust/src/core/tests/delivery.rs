@@ -102,7 +102,8 @@ fn echoed_own_messages_are_skipped_and_confirmed() {
     );
 }
 
-/// Sends messages that are stored at `seqs`. Returns the seqs that were confirmed meanwhile.
+/// Sends one message for each seq in `seqs`, and replies that it was stored at that seq. Returns
+/// the seqs that the client confirmed meanwhile.
 fn send_own(
     harness: &mut Harness,
     conn: ConnectionId,
@@ -205,7 +206,8 @@ fn reconnect_delivers_no_duplicates() {
     harness.receive(conn, deliver(&[1, 2, 3]));
     harness.disconnect(conn);
     let next = harness.welcome();
-    // The node resumes from the confirmed cursor, which may be behind.
+    // The node resumes delivery from the last cursor that was confirmed to it, which may be behind
+    // what the client has already received.
     harness.receive(next, deliver(&[2, 3, 4]));
     harness.receive(next, ServerFrame::CaughtUp(frames::CaughtUp {}));
     let items = harness.incoming();

@@ -39,7 +39,8 @@ fn confirm(harness: &mut Harness, conn: ConnectionId, seq: u64, read: bool) -> V
     confirmed
 }
 
-/// Returns a client that has received message 1, a head at 5 and message 6, all in `store`.
+/// Returns a client that has received message 1, then a head with seq 5, then message 6. The client
+/// has saved all of this in `store`.
 fn after_a_head(store: &mut MemoryStore) -> (Harness, ConnectionId) {
     let (mut harness, conn) = connect(store, true);
     harness.receive(conn, deliver(&[1]));

@@ -5,7 +5,8 @@ use transport::connection::ATTEMPT_LIFETIME_MAX;
 use super::*;
 use crate::store::{OutboxMessage, StoredState};
 
-/// Returns a harness whose numbering is known: `warm` is stored with order number 1.
+/// Returns a harness whose client already knows its next order number, because the cluster has
+/// stored a first message, `warm`, with order number 1.
 fn with_numbering(nodes: u16) -> (Harness, ConnectionId) {
     let (mut harness, conn) = Harness::connected(nodes);
     harness.send("warm");
@@ -310,7 +311,8 @@ fn assert_refusal_is_deferred(code: ProblemCode) {
     let (mut harness, conn) = Harness::connected(3);
     let ticket = harness.send("a");
     harness.take_sends(conn);
-    // The first node may still forward the attempt to a leader. The next node refuses the retry.
+    // The connection is lost with the send unanswered, so the first node may still forward that
+    // attempt to a leader. Meanwhile, the next node refuses every retry.
     harness.disconnect(conn);
     let lost_at = harness.now;
     let next = harness.welcome();

@@ -19,7 +19,7 @@ struct ClusterModel {
     last_order: u64,
     /// The device's delivery cursor.
     confirmed: u64,
-    /// The message id that each order number was first written with.
+    /// For each order number, the id of the first message that the client sent with that number.
     orders: BTreeMap<u64, String>,
     /// The ids of the messages that are permanently refused.
     refused: BTreeSet<String>,
@@ -680,10 +680,11 @@ fn permanent_refusal_is_committed_durably() {
     assert_eq!(sim.store.refusals().expect("the store is readable").len(), 1);
 }
 
-/// Builds a queue whose first message has no order number while the second has one, because a late
-/// response established the numbering.
+/// Builds a queue whose first message has no order number while the second has one. This happens
+/// because a late response tells the client the next order number.
 ///
-/// When the first message is retried, no number below the second message's is available for it.
+/// When the first message is retried, it would need a number below the second message's, but none
+/// is available.
 fn unnumbered_before_numbered() -> Simulation<'static> {
     let mut sim = memory_simulation();
     for _ in 0..5 {

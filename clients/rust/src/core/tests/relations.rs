@@ -1,4 +1,5 @@
-//! Tests of encrypted edits and reactions whose target is deleted while they are in the outbox.
+//! Tests of what happens to an encrypted edit or reaction that is still in the outbox when the
+//! message it refers to is deleted.
 
 use chat::{CanonicalId, Seq};
 use e2ee::outgoing::outgoing_body;

@@ -18,8 +18,8 @@ struct Scenario {
 }
 
 impl Scenario {
-    /// Creates a scenario in which `m0` is already stored, so the client numbers and pipelines its
-    /// sends.
+    /// Creates a scenario in which the message `m0` is already stored. The client therefore knows
+    /// its next order number, and can number and pipeline its sends.
     fn new(unfenced: bool) -> Scenario {
         let (harness, conn) = Harness::connected(3);
         let mut scenario = Scenario { harness, conn, cluster: FakeCluster::default(), unfenced };
@@ -28,7 +28,8 @@ impl Scenario {
         scenario
     }
 
-    /// Sends messages with these ids, and returns the attempts without passing them to the cluster.
+    /// Makes the client send messages with these ids. Returns the resulting frames instead of
+    /// passing them to the cluster, so that the test can deliver them later.
     fn delay(&mut self, ids: &[&str]) -> Vec<frames::Send> {
         for id in ids {
             self.harness.send(id);

@@ -58,10 +58,10 @@ impl ConversationSnapshot {
         })
     }
 
-    /// Returns a copy of the device's keys that knows only this conversation.
+    /// Returns a copy of the device's keyring that contains only this conversation's keys.
     ///
-    /// Nothing from the copy is stored, so the application can still decrypt whatever the copy
-    /// decrypts. The copy must never be used to encrypt.
+    /// The copy's state is never saved, so the application can still decrypt any message that the
+    /// copy has decrypted. The copy must never be used to encrypt.
     pub(crate) fn keyring(&self) -> Result<Keyring, KeysError> {
         let own = DeviceIdentity { user: self.owner.user.clone(), device: self.owner.device };
         Keyring::restore(own, self.device_secrets.clone(), Box::new(self.clone()))
@@ -73,11 +73,11 @@ impl SecretSource for ConversationSnapshot {
         Ok(if conversation == self.conversation { self.secrets.clone() } else { Vec::new() })
     }
 
-    /// Always returns false.
+    /// Always returns false, so the keyring treats every message as not shown yet.
     ///
-    /// The records of which messages were already shown are not copied, because there is one for
-    /// each message. A node can therefore make a notification appear twice, but it has other ways
-    /// to do that anyway.
+    /// The keyring uses this method to detect a replayed message. But the records of shown messages
+    /// are not copied into the snapshot, because there is one for each message. A node can
+    /// therefore make a notification appear twice, but it has other ways to do that anyway.
     fn contains(&self, _: ConversationId, _: &[u8]) -> Result<bool, KeysError> {
         Ok(false)
     }

@@ -74,7 +74,8 @@ pub(super) fn apply_record(
     match record {
         Record::Sent { ticket, receipt, epoch } => {
             let Some(send) = read::outbox_message(connection, *ticket)? else { return Ok(None) };
-            // Read the early changes first, because the trigger `outbox_deleted` may delete them.
+            // Read the changes that arrived before this acknowledgement first. Deleting the outbox
+            // row fires the trigger `outbox_deleted`, which may delete them.
             let early = read::early_changes(connection, receipt.conversation, receipt.seq)?;
             execute(connection, "DELETE FROM outbox WHERE ticket = ?1", [ticket])
                 .map_err(store_error)?;
@@ -231,7 +232,8 @@ fn on_backup_synced(connection: &Connection, id: CanonicalId, mark: KeyBackupMar
     }
 }
 
-/// Deletes a channel's messages unless `last_change` is the last change that was applied to them.
+/// Deletes a channel's stored messages if the device has missed edits or deletions of them. That is
+/// the case unless `last_change` is the number of the last change that was applied.
 fn apply_channel_head(
     connection: &Connection,
     conversation: ConversationId,
@@ -268,7 +270,8 @@ fn store_message(
     let Ok(conversation) = ConversationId::from_bytes(&received.conversation) else {
         return Ok(None);
     };
-    // SQLite integers are signed. No real cluster produces values this large.
+    // Ignore a message whose seq or time does not fit in SQLite's signed integers. No real cluster
+    // produces values this large.
     if i64::try_from(received.seq).is_err() || i64::try_from(received.at_ms).is_err() {
         return Ok(None);
     }
