@@ -16,8 +16,10 @@ export interface Port {
 export const isSupported: boolean
 
 /**
- * Compiles the module and starts a host for it. If a content security policy forbids that, it rejects
- * with an error whose field `directive` names what the policy lacks.
+ * Compiles the WebAssembly module and starts a host that runs it.
+ *
+ * If a content security policy forbids that, the promise rejects with an error whose `directive`
+ * field names the directive that the policy lacks.
  */
 export function start(
   onReply: (reply: unknown) => void,

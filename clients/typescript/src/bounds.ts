@@ -21,8 +21,8 @@ const REACTIONS_MAX = 256
 export const RANGES_MAX = 32
 export const CUSTOM_DEPTH_MAX = 48
 /**
- * The largest count. It can still be incremented without losing precision, and fits in the 16
- * digits of a key in the store.
+ * The maximum value of any count. It can still be incremented without losing precision, and fits in
+ * the 16 digits that a key in the store has for a number.
  */
 const COUNT_MAX = 2 ** 52
 /** The end of the year 9999. `Date` and `Intl` throw for much later times. */
@@ -63,8 +63,11 @@ export function boundId(value: unknown): string {
 }
 
 /**
- * Throws unless `id` is a valid conversation id, since keys in the store begin with one. Only a
- * node, not a sender, can cause an invalid id.
+ * Throws unless `id` is a valid conversation id. This matters because keys in the store begin with
+ * a conversation id.
+ *
+ * Throwing is safe here, because only a node can cause an invalid id. The sender of a message
+ * cannot.
  */
 export function checkConversationId(id: unknown): string {
   if (typeof id !== 'string' || !/^[0-9a-f]{32}$/.test(id))
@@ -131,8 +134,10 @@ function boundAttachment({ asset, name, type, size }: Attachment): Attachment {
 }
 
 /**
- * Bounds a message from a frame or a response. It only throws for invalid values that a sender
- * cannot cause.
+ * Applies the bounds to a message from a frame or a response.
+ *
+ * Values that the message's sender controls are truncated. It throws only for invalid values that a
+ * sender cannot cause.
  */
 export function boundMessage(message: Message): Message {
   const { conversation, seq, sender, peer, messageId, at, replyCount, reactions } = message
@@ -148,8 +153,9 @@ export function boundMessage(message: Message): Message {
     reactions: reactions
       .slice(0, REACTIONS_MAX)
       .map(({ user, text }) => ({ user: boundId(user), text: boundName(text) })),
-    // Clear the content of a deleted message. A node needs no keys to mark a message as deleted, so
-    // it could otherwise use that to get text into an encrypted conversation.
+    // Clear the content of a deleted message. A node needs no keys to mark a message as deleted. If
+    // the content were kept, a node could inject text into an encrypted conversation by sending it
+    // as a deleted message.
     ...(message.deleted && {
       text: '',
       custom: undefined,

@@ -137,7 +137,10 @@ export class Client {
   #isOpen = false
   #closing: Promise<void> | undefined
 
-  /** The top of the conversation list, and the outbox. `inbox` has other windows on the list. */
+  /**
+   * The first pages of the conversation list, and the outbox. Use `inbox` for other views of the
+   * list.
+   */
   readonly conversations: ConversationWindow
   /** The unread totals of all conversations, for a badge. They follow changes within about a second, and stay as they are while offline. */
   readonly unread: Loadable<UnreadSnapshot>
@@ -367,7 +370,10 @@ export class Client {
 
   // Reading
 
-  /** Returns a window on the conversation with `peer`. It does nothing until it is subscribed to or loaded. */
+  /**
+   * Returns a live, paged view of the messages in the conversation with `peer`. It does nothing
+   * until it is subscribed to or loaded.
+   */
   timeline(peer: Peer, options: TimelineOptions = {}): Timeline {
     return timeline(this.#source, checkPeer(peer), options)
   }
@@ -582,8 +588,10 @@ export class Client {
   }
 
   /**
-   * Removes a conversation's unread mark. The tab in which the user reads does this itself, so that
-   * the removal precedes any later `markUnread` in that tab.
+   * Removes a conversation's unread mark, when the user reads the conversation.
+   *
+   * This tab updates the store itself instead of asking the leader tab. That keeps the removal
+   * ahead of any later `markUnread` call in this tab.
    */
   #removeUnreadMark(conversation: ConversationId): void {
     this.#store.removeUnreadMark(conversation).then(
@@ -686,8 +694,8 @@ export class Client {
       )
       this.#setConnection({ status: session ? 'connecting' : 'offline' })
       if (session) this.push.renew(session).catch((error: unknown) => this.#report(error))
-      // A new device does not resend messages that the previous device may already have sent, so
-      // reject the calls that wait for them.
+      // If this session is for a new device, the messages that the previous device may already have
+      // sent are not sent again, and are marked as failed. Reject the calls that wait for them.
       for (const { id, failed } of messages) if (failed) this.#settle({ id, problem: failed })
     }
     if (session?.user !== previous?.user) {
@@ -735,7 +743,8 @@ export class Client {
     if (this.#closing) return
     switch (update.kind) {
       case 'connection':
-        // Send the REST calls of all tabs to the connected node, since the first node may be gone.
+        // Send this tab's REST calls to the node that the leader tab is connected to. The node that
+        // was configured first may be gone.
         this.#rest.baseUrl = update.origin ?? this.#rest.origin
         if (update.state === 'off')
           return this.#setConnection({

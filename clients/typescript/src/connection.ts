@@ -200,9 +200,9 @@ function openWebSocket(origin: string, network: Network): Promise<Connection> {
         if (typeof data === 'string') throw new TypeError('the frame is not binary')
         conn.onFrame(decode(new Uint8Array(data as ArrayBuffer)))
       } catch {
-        // Catch the error, because in Node.js it would end the process. Stop handling frames and
-        // close the socket, because later frames would advance the cursors past the one that
-        // failed.
+        // A frame could not be decoded or handled. The error must be caught, because an uncaught
+        // error would end a Node.js process. Stop handling frames and close the socket, because
+        // later frames would advance the cursors past the one that failed.
         socket.onmessage = null
         socket.close()
       }

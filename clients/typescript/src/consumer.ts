@@ -21,10 +21,7 @@ const BACKOFF_MS_MAX = 30_000
  * How many handled messages of each conversation are kept when the client uses in-memory storage.
  */
 const RETAINED_MESSAGES = 100
-/**
- * The maximum number of conversations for which the consumer remembers that it has fetched their
- * list entry.
- */
+/** The maximum size of `#fetched`, the set of conversations whose list entry has been fetched. */
 const FETCHED_MAX = 10_000
 const UNREAD = { unread: true }
 
@@ -170,15 +167,16 @@ export class Consumer {
     for (const message of snapshot.messages) {
       if (this.#isStopped) return true
       const delivered = snapshot.conversation.announced ?? 0
-      // A message is only decrypted when it is delivered, and history can return it before that.
-      // Wait for its delivery.
+      // This message was fetched from history before the node delivered it, so it is still
+      // encrypted. A message is only decrypted on delivery, so wait for that.
       if (message.encryption === 'before' && message.seq > Math.max(offset, delivered)) {
         this.#awaitingDelivery.set(id, delivered)
         return true
       }
       const isReadable = !message.deleted && (message.encryption ?? 'opened') === 'opened'
-      // A rewrite of the history resets the read cursor, so old messages can look unread again.
-      // Skip them, except for encrypted ones that were still unread at the time of the rewrite.
+      // When the cluster's history is rewritten, the read cursor is reset, so messages from before
+      // the rewrite can look unread again. Skip them, except for encrypted messages that were still
+      // unread at the time of the rewrite.
       const isStale =
         isStaleAfterRewrite(snapshot.conversation, message) &&
         (!message.encryption || message.seq <= (snapshot.conversation.beforeRewrite?.read ?? 0))

@@ -62,7 +62,10 @@ export type CoreEvent =
   | { kind: 'uploaded'; message: OutgoingMessage; problem?: Problem }
   | { kind: 'read'; conversation: ConversationId; seq: number }
   | { kind: 'fetch'; conversation: ConversationId; before: number }
-  /** Every message up to `seq` is stored, or was marked as read. */
+  /**
+   * The gap before a conversation's head is closed: every message up to `seq` is stored, or was
+   * marked as read.
+   */
   | { kind: 'gapClosed'; conversation: ConversationId; seq: number }
   | { kind: 'typing'; conversation: ConversationId; on: boolean }
   | { kind: 'watch'; users: string[] }
@@ -79,8 +82,8 @@ export type CoreEvent =
 /** An update to the store. All records of one batch are written in one transaction. */
 export type StoreRecord =
   /**
-   * Messages to store. If they are a history page, `changes` holds the changes that arrived after
-   * the page was requested, because the page may not include them.
+   * Messages to store. If they are a history page, `changes` holds the edits, deletions and
+   * reactions that arrived after the page was requested. The page may not reflect those yet.
    */
   | {
       type: 'messages'
@@ -133,8 +136,8 @@ export type Action =
   /** Fetch the changes of the conversation list. */
   | { type: 'syncList'; isNewConnection?: boolean }
   /**
-   * Fetch one entry of the list. If the user has just `joined`, the cluster's entry may not be up
-   * to date yet.
+   * Fetch one entry of the conversation list. The reason `joined` means that the user has just
+   * joined the conversation, so the cluster's entry may not be up to date yet.
    */
   | { type: 'fetchEntry'; conversation: ConversationId; reason: 'changed' | 'joined' }
   | { type: 'emit'; update: LiveEvent }
@@ -206,8 +209,8 @@ const ATTEMPT_LIFETIME_MS = 10_000
 const REFRESH_INTERVAL_MS_MIN = 5_000
 const FALLBACK_NODES_MAX = 3
 /**
- * If two nodes in a row turn the client away within this time, the client assumes an outage, in
- * which probably no node can serve requests.
+ * If two nodes in a row send `goAway` or answer `unavailable` within this time, the client assumes
+ * an outage in which probably no node can serve requests.
  */
 const OUTAGE_WINDOW_MS = 12_000
 /**
@@ -221,7 +224,10 @@ const UNAVAILABLE = localProblem('unavailable', 'No node can serve requests at t
 
 /** Close code for an invalid token. Any other code just leads to a reconnect. */
 const UNAUTHENTICATED = 4401
-/** Refusals caused by the keys alone: the same message is encrypted again and retried. */
+/**
+ * Refusals that concern only the encryption keys, not the message. After one of these, the message
+ * is encrypted again and retried.
+ */
 const KEY_REFUSAL_CODES = new Set(['stale_epoch', 'stale_members', 'rekey_due', 'encrypted_only'])
 /**
  * Refusals that may not apply to another attempt of the same message, because they depend on state
@@ -241,7 +247,7 @@ const REVERSIBLE_CODES = new Set([
   'policy_denied',
   'no_such_user',
 ])
-/** Refusals that show that the conversation's entry is out of date. */
+/** Refusals that show that the client's copy of the conversation's list entry is out of date. */
 const STALE_ENTRY_CODES = new Set(['not_a_member', 'no_such_conversation', 'posting_not_allowed'])
 
 type PendingRequest = { at: number } & (
@@ -275,7 +281,10 @@ export class Core {
   #inFlight = new Map<number, PendingRequest>()
   #messages: OutgoingMessage[] = []
   #ops: MessageOp[] = []
-  /** The outbox copy is out of date: nothing is sent until it is reloaded. */
+  /**
+   * Whether the core's copy of the outbox is out of date. If so, nothing is sent until it is
+   * reloaded.
+   */
   #outboxStale = true
   #backoffs = new Map<string, { until: number; times: number }>()
   /** Time of the first `not_a_member` refusal, by message id. */
@@ -291,9 +300,9 @@ export class Core {
    * The fingerprint of this device's last stored message in each conversation, as far as the core
    * knows.
    *
-   * Every send includes this fingerprint to identify the message that must precede it. That way, a
-   * delayed attempt is never stored after a later message. If the fingerprint is wrong, the cluster
-   * refuses the send and supplies the right one.
+   * Every send includes this fingerprint, and the cluster stores the message only if it directly
+   * follows that one. That way, a delayed attempt is never stored after a later message. If the
+   * fingerprint is wrong, the cluster refuses the send and supplies the right one.
    */
   readonly #lastStored = new Map<ConversationId, number>()
   #uploading = new Set<string>()
@@ -305,8 +314,9 @@ export class Core {
   /** The channels whose head arrived on this connection. */
   readonly #channels = new Set<ConversationId>()
   /**
-   * For each conversation with a gap, the head that arrived on this connection. The entry is kept
-   * while some messages before the head are neither stored nor read. Channels are not included.
+   * For each conversation with a gap, the seq of the head that arrived on this connection. The
+   * entry is kept while some messages before the head are neither stored nor read. Channels are not
+   * included.
    */
   readonly #gaps = new Map<ConversationId, number>()
   /**
@@ -325,7 +335,10 @@ export class Core {
    * stores one of this client's messages.
    */
   #refusedAt = -Infinity
-  /** When to dial another node while this connection stays in use. */
+  /**
+   * When to start dialling another node. The current connection stays in use until the new one
+   * opens.
+   */
   #leaveAt = Infinity
   /** The application was told that the service is unavailable. */
   #isUnavailable = false
@@ -370,8 +383,8 @@ export class Core {
   }
 
   /**
-   * If the messages that were skipped before a conversation's head still leave a gap, returns the
-   * seq of that head.
+   * Returns the seq of a conversation's head if there is still a gap before it, which means that
+   * some skipped messages are neither stored nor read.
    */
   gapBefore(conversation: ConversationId): number | undefined {
     return this.#gaps.get(conversation)
@@ -453,16 +466,18 @@ export class Core {
     this.#messages = messages
     this.#ops = ops
     this.#outboxStale = false
-    // Remove the `#lostAt` entries of messages that have left the outbox, but keep recent entries.
-    // A message that is missing from `messages` may not have left the outbox: it may only be
-    // waiting for encryption keys.
+    // Remove the `#lostAt` entries of messages that are no longer queued, but only once their lost
+    // attempt can no longer be stored. A message that is missing from `messages` may still be in
+    // the outbox, waiting for encryption keys.
     const queued = new Set(messages.flatMap(({ id, failed }) => (failed ? [] : id)))
     for (const id of this.#lostAt.keys())
       if (!queued.has(id) && !this.#mayStillBeStored(id, now)) this.#lostAt.delete(id)
     for (const { id, tried, failed, sealed } of messages) {
-      // If a message is marked as tried, the previous run of the client may have sent it just
-      // before it stopped, so treat that attempt as lost. For handshakes, do this only when the
-      // outbox is first loaded, because even a new handshake is marked as tried.
+      // If a message is marked as `tried`, the previous run of the client may have sent it just
+      // before it stopped. Treat that as an attempt with a lost outcome.
+      //
+      // A handshake is marked as `tried` even when it is new. So for a handshake, the mark points
+      // to a previous run only when the outbox is first loaded.
       if (tried && !failed && !this.#lostAt.has(id) && (isFirst || !sealed?.handshake))
         this.#lostAt.set(id, this.#loadedAt)
     }
@@ -698,8 +713,9 @@ export class Core {
         break
       case 'caughtUp':
         this.#caughtUp = true
-        // If the node sent heads, sync the list again. A head has no message preview, and may be
-        // newer than the list changes that were fetched on connecting.
+        // If the node sent heads instead of messages, sync the conversation list again to get the
+        // previews of those messages. A head has no preview, and it may be newer than the list
+        // changes that were fetched on connecting.
         if (this.#gaps.size > 0) this.#actions.push({ type: 'syncList' })
         for (const conversation of this.#readSeqs.keys()) this.#confirmRead(conversation, now)
         break
@@ -719,8 +735,10 @@ export class Core {
   }
 
   /**
-   * Schedules a move away from a node that sent `goAway` or cannot serve. The client normally moves
-   * at once. If the previous node has just turned it away too, it first waits for a random delay.
+   * Schedules a move away from a node that sent `goAway` or cannot serve requests.
+   *
+   * The client normally moves at once. If the previous node has just done the same, there may be an
+   * outage, so the client first waits for a random delay.
    */
   #onRefusedByNode(now: number): void {
     const isRepeated = now < this.#refusedAt + OUTAGE_WINDOW_MS
@@ -805,9 +823,10 @@ export class Core {
       this.#confirmRead(conversation, now)
       if (this.#caughtUp) this.#actions.push({ type: 'fetchEntry', conversation, reason: 'joined' })
     }
-    // Allow timelines to request the history pages of these channels again. A channel's head skips
-    // changes, and a page that is still in flight may be older than one of them, so its response is
-    // ignored. The store may also discard pages that have already arrived.
+    // A channel's head means that the node has skipped edits and deletions, so history pages from
+    // before the head may be out of date. Ignore the responses to the page requests that are still
+    // in flight for these channels. The store may also discard pages that have already arrived. So
+    // allow timelines to request the same pages again.
     const ids = new Set(heads.filter(isChannelHead).map((head) => head.conversation))
     for (const [tag, pending] of this.#inFlight) {
       if (pending.kind === 'page' && ids.has(pending.conversation))
@@ -879,10 +898,12 @@ export class Core {
   /**
    * Confirms the read cursor, but no further than the messages that were delivered in order.
    *
-   * The user can read messages from a history page before the node has delivered them. A node never
-   * delivers a message that is already confirmed, and an encrypted message stays unreadable unless
-   * it is delivered. So such messages must not be confirmed yet. The limit does not apply if the
-   * connection has caught up and has delivered nothing in this conversation.
+   * The user can read a message from a history page before the node has delivered it. Confirming
+   * that message would stop the node from ever delivering it. An encrypted message is only
+   * decrypted on delivery, so it would stay unreadable.
+   *
+   * The limit does not apply if the connection has caught up and has delivered nothing in this
+   * conversation.
    */
   #confirmRead(conversation: ConversationId, now: number): void {
     if (this.#channels.has(conversation)) return void this.#unsentReads.add(conversation)

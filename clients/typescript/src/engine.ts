@@ -65,8 +65,9 @@ const OUTBOX_RECORD_TYPES = new Set<StoreRecord['type']>([
  */
 const KEY_REQUESTS_MAX = 4
 /**
- * The encryption module is loaded once the conversation list has arrived, or this long after the
- * backlog if the list is slow.
+ * The longest that loading the encryption module waits for the conversation list, counted from when
+ * the backlog of messages has been delivered. If the list arrives sooner, the module is loaded
+ * then.
  */
 const MODULE_DELAY_MS = 2_000
 
@@ -106,7 +107,10 @@ export class Engine {
    * store.
    */
   #keys: Keys | undefined
-  /** The backlog has been delivered, so keys that are still missing must be requested. */
+  /**
+   * Whether the node has delivered the backlog of messages. After that, keys that are still missing
+   * will not arrive by themselves and must be requested.
+   */
   #caughtUp = false
   #keyRequestsInFlight = 0
   readonly #keyResponses: { request: NumberedRequest; response: KeyResponse }[] = []
@@ -114,8 +118,8 @@ export class Engine {
   /** When the engine last asked `#keys` which requests it needs to send, by the monotonic clock. */
   #keysFinishedAt = 0
   /**
-   * The time at which pending encryption work runs next, even if other events are waiting. It is
-   * set when the first event is handled after the previous turn of that work.
+   * Encryption work takes turns with other events. This is the time at which its next turn starts
+   * even if events are waiting. It is set when the first event after the previous turn is handled.
    */
   #keyTurnAt = Infinity
   /** Encrypted conversations that `#keys` may not know about yet. */
@@ -126,8 +130,8 @@ export class Engine {
    */
   #isEncryptionForbidden: boolean | undefined
   /**
-   * Whether the data for the first screen has arrived, or the wait for it has timed out. From then
-   * on, downloading the encryption module cannot delay that data.
+   * Whether the data for the application's first screen has arrived, or the wait for it has timed
+   * out. The encryption module can then be downloaded without competing with that data.
    */
   #hasFirstScreen = false
   #moduleTimer: ReturnType<typeof setTimeout> | undefined
@@ -199,7 +203,8 @@ export class Engine {
   }
 
   /**
-   * Loads the encryption module if anything is waiting for it, or otherwise after the first screen.
+   * Loads the encryption module at once if anything is waiting for it. Otherwise loads it once the
+   * data for the application's first screen has arrived.
    *
    * Even a device that does not need the module yet must publish a key package, so that others can
    * add the device to encrypted conversations.
@@ -333,8 +338,8 @@ export class Engine {
   }
 
   /**
-   * Runs one turn of encryption work. Handles responses to key requests for one time slice, then
-   * returns as many of the frames that waited for decryption as fit in one time slice.
+   * Runs one turn of encryption work. It first handles responses to key requests, for one time
+   * slice. It then decrypts waiting frames for another time slice, and returns those frames.
    */
   async #takeKeyTurn(keys: Keys): Promise<ServerFrame[]> {
     const end = monotonicNow() + TURN_MS
@@ -468,9 +473,9 @@ export class Engine {
     }
     await keys.handleRequests(requests)
     const sendable = await keys.sendable(messages, rows)
-    // Mark as failed the messages that wait for keys which will never arrive. Normally the cluster
-    // refuses a message that cannot be sent, but a message that waits for keys never reaches the
-    // cluster.
+    // Mark a message as failed if it waits for keys that will never arrive, because the user has
+    // left the conversation or encryption was refused. The client must do this itself: such a
+    // message is never sent, so the cluster never gets to refuse it.
     const entries = rows.flatMap(({ id, left, encryptionRefused }) => {
       const own = () => waiting.filter(({ conversation }) => conversation === id)
       if (left && !keys.canSend(id) && !keys.isUndecided(id)) return failAll(own(), NOT_A_MEMBER)
@@ -501,7 +506,10 @@ export class Engine {
     return failed.some(({ id }) => waiting.some((message) => message.id === id))
   }
 
-  /** Whether messages that have yet to be decrypted may change the conversation's keys. */
+  /**
+   * Whether the conversation may have messages that this device has not processed yet. Those may
+   * change its keys, so its outgoing messages must wait.
+   */
   #isBehind(id: ConversationId, keys: Keys): boolean {
     return keys.hasKeys(id) && (!this.#caughtUp || this.#decryption.has(id))
   }
@@ -576,8 +584,9 @@ export class Engine {
         await keys.onRefused(entry.id, entry.conversation, entry.problem)
     }
     if (handshakes.length > 0) entries.push({ type: 'messages', messages: handshakes })
-    // One batch can contain several attempts to send the same message. That happens if a node
-    // answers a request before the client has actually sent it.
+    // Collect the messages that this batch tries for the first time. One batch can contain several
+    // attempts to send the same message, if a node answers a request before the client has actually
+    // sent it.
     const untried = new Set(entries.flatMap((entry) => (entry.type === 'tried' ? entry.id : [])))
     const undone = new Set<string>()
     for (const [at, action] of [...actions.entries()].reverse()) {
@@ -613,7 +622,7 @@ export class Engine {
     this.#keyRequestsInFlight += 1
     const response = await this.rest.executeKeyRequest(request, this.me)
     // The refusal may mean that the conversation no longer exists. Fetch its list entry to find
-    // out, or its queued messages would wait for keys forever.
+    // out. Without that, its queued messages would wait for keys forever.
     if (response.kind === 'refused' && (request.kind === 'groupInfo' || request.kind === 'roster'))
       this.#list.fetchEntry(request.id, 'changed')
     this.#keyRequestsInFlight -= 1
@@ -700,9 +709,9 @@ export class Engine {
   #attach(conn: Connection, session: Session, resume: string): void {
     this.#token = session.access
     this.#opened.push(conn)
-    // Ignore this connection's frames once the `opened` event of the next connection is queued.
-    // When that event is handled, the decryption queue drops the frames that it holds. A frame from
-    // this connection that was handled after that would be processed ahead of the dropped frames.
+    // Ignore this connection's frames once the next connection's `opened` event is queued. Handling
+    // that event drops the frames that are waiting for decryption. A later frame from this
+    // connection would then be processed although the frames before it were not.
     conn.onFrame = (frame) => {
       if (conn === this.#conn && this.#opened.length === 0) this.dispatch({ kind: 'frame', frame })
     }
@@ -726,9 +735,9 @@ export class Engine {
   async #refreshToken(): Promise<void> {
     const session = await this.rest.session().catch(() => undefined)
     if (session?.device !== this.session.device) return
-    // If the token comes from an external issuer, the connection ends when the token expires, so
-    // send the new token to the node. A session's access token needs no such update, because the
-    // connection stays open after that token expires.
+    // If the token is a JWT from an external issuer, the node closes the connection when the token
+    // expires, so send it the new token. An access token that the cluster issued needs no such
+    // update, because the connection stays open after that token expires.
     if (!session.refresh && session.access !== this.#token) {
       this.#token = session.access
       const { access: token, installation } = session
@@ -742,8 +751,10 @@ export class Engine {
   }
 
   /**
-   * Runs after a batch is stored. Fetches the conversation list entries that the batch shows to be
-   * missing, and closes the gaps that the batch has filled.
+   * Runs after a batch is stored.
+   *
+   * If the batch mentions conversations whose list entry is missing, fetches those entries. If it
+   * has filled the gap of skipped messages before a conversation's head, tells the core.
    */
   async #onRecorded(entries: StoreRecord[], updates: StoreUpdate[]): Promise<void> {
     if (updates.some(setsGroupRetention)) this.#list.onRetentionChanged()
@@ -779,15 +790,16 @@ export class Engine {
   }
 
   #onChange({ conversation, by, what }: Change): void {
-    // The backend can set a group's permissions or tags together with its name. Such a change is
-    // reported only as `renamed`, so a rename by the backend may hide other updates.
+    // The backend can set a group's permissions or tags in the same request as its name. The node
+    // reports all of that as one `renamed` change, so treat a rename by the backend as a possible
+    // update of those too.
     const isRenamedByBackend =
       what.kind === 'renamed' && conversation === deriveConversationId(this.me, group(by))
     const isOwnRole = what.kind === 'role' && what.member === this.me
     if (what.kind === 'added' && what.members.includes(this.me))
       this.#list.fetchEntry(conversation, 'joined')
-    // Fetch the conversation's list entry. The change itself does not say what the user may do now,
-    // or which lists the group belongs to.
+    // Fetch the conversation's list entry. The change itself does not carry the user's new
+    // capabilities, or the tags that decide which filtered lists show the group.
     else if (what.kind === 'updated' || isRenamedByBackend || isOwnRole)
       this.#list.fetchEntry(conversation, 'changed')
     else if (!('seq' in what)) this.#list.onEntryChanged(conversation)
@@ -817,8 +829,11 @@ export class Engine {
   }
 
   /**
-   * Tells the core that a conversation's gap is closed once every unread message before the head is
-   * stored. The core can then confirm messages past that head.
+   * Tells the core about each conversation whose gap is now closed.
+   *
+   * A gap opens when the node skips a backlog and sends only the latest seq (the head). It is
+   * closed once every unread message up to the head is stored. The core can then confirm messages
+   * past the head.
    */
   async #closeGaps(rows: Conversation[]): Promise<void> {
     for (const { id, read, first } of rows) {
@@ -860,8 +875,8 @@ const NOT_STORED = localProblem('unavailable', 'This device could not store the 
 })
 
 /**
- * Returns the records that fail these waiting messages. They must be the last queued messages of a
- * single conversation.
+ * Returns the store records that mark these waiting messages as failed. They must be the last
+ * queued messages of a single conversation.
  */
 function failAll(messages: OutgoingMessage[], problem: Problem): StoreRecord[] {
   const entries: StoreRecord[] = messages.map(({ id, tried }) => ({

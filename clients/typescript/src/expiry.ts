@@ -11,13 +11,13 @@ import type { Conversation } from './records.js'
 const INTERVAL_MS_MIN = 5_000
 const INTERVAL_MS_MAX = 3_600_000
 /**
- * The fetch interval as a fraction of the retention period. A connected device keeps an expired
- * message for about this long.
+ * The interval between fetches of the list, as a fraction of the retention period. An expired
+ * message stays on a connected device for up to about one interval.
  */
 const INTERVAL_FRACTION = 1 / 60
 /**
- * After the retention period changes, existing messages expire within seconds. So the list is then
- * fetched this many times at short intervals.
+ * How many times the list is fetched at short intervals after the retention period has changed.
+ * Such a change can make existing messages expire within seconds.
  */
 const FETCHES_AFTER_CHANGE = 3
 

@@ -40,8 +40,8 @@ export class Foreground {
   }
 
   /**
-   * Reports the state of all tabs together to `listener`, which replaces any earlier one. A value may
-   * be repeated. Returns a function that stops the reports.
+   * Tells `listener` whether all tabs are in the background, and may repeat a value. The listener
+   * replaces any earlier one. Returns a function that stops the reports.
    */
   observe(listener: (isBackground: boolean) => void): () => void {
     this.#listener = listener

@@ -68,7 +68,8 @@ export async function forwardedContent(
   for (const uri of message.uris) {
     const asset = assetId(uri)
     if (!asset) {
-      // In an encrypted message, the URI's fragment may be a file's key, so it is not copied.
+      // This URI is not an asset of the cluster, so forward it as a link. If the message was
+      // encrypted, drop the URI's fragment, because it may hold a file's key.
       const link = message.encryption ? uri.split('#')[0]! : uri
       files.push({ name: link, type: '', size: 0, uri: link })
       continue

@@ -1,7 +1,8 @@
-// Tracks the runs of consecutive hidden messages, such as edits and reactions, that a timeline has
-// found.
+// Keeps long runs of hidden messages from filling up a timeline. Hidden messages, such as edits and
+// reactions, have a seq but are not displayed.
 //
-// The timeline's window, which is the range of messages that it loads, skips the inside of each
+// A timeline loads a limited range of messages, called its window. This module records the runs of
+// consecutive hidden messages that the timeline has found, and the window skips the inside of each
 // run. So a run of any length takes up only two places in the window: its first message and its
 // last.
 
@@ -55,9 +56,9 @@ export class HiddenRuns {
   /**
    * @internal Forgets the runs that may be out of date. Returns whether any run was forgotten.
    *
-   * A delivery may have decrypted messages in a run, which can change whether they are hidden. So a
-   * run is forgotten if it overlaps the messages delivered since the last call. All runs are
-   * forgotten if the history was rewritten.
+   * A message is decrypted when the node delivers it, and decrypting it can change whether it is
+   * hidden. So a run is forgotten if any of its messages has been delivered since the last call.
+   * All runs are forgotten if the history was rewritten.
    */
   invalidate({ announced = 0, last }: Conversation): boolean {
     const count = this.skipped.length

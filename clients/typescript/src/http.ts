@@ -118,7 +118,8 @@ export function unreachable(cause: unknown): SynodError {
 /**
  * Reads a JSON body, limits the length of the names in it, and passes it to `convert`.
  *
- * If the body is malformed or too complex, or if `convert` throws, the response is treated as lost.
+ * If the body is malformed or too complex, or if `convert` throws, this rejects as if the response
+ * had been lost: the outcome of the request is unknown.
  */
 export async function readJson<Body, Result = Body>(
   response: Response,

@@ -92,8 +92,8 @@ export function deriveConversationId(me: string, peer: Peer): ConversationId {
 }
 
 /**
- * @internal Derives the device id of an installation, for a user who signs in with an issuer's
- * token (docs/reference/authentication.md, Devices).
+ * @internal Derives the device id of an installation, for a user who signs in with a JWT from an
+ * external issuer (docs/reference/authentication.md, Devices).
  *
  * Zero is not a valid device id, so a result of 0 is replaced by 1.
  */

@@ -1,5 +1,6 @@
 // Writes messages to the store. The same transaction updates the data that depends on them:
-// plaintexts, relations, threads, previews and the queue of the key backup.
+// plaintexts, relations (encrypted edits and reactions), threads, previews and the queue of the key
+// backup.
 //
 // The cluster's history decides which messages exist. A plaintext that was restored from the key
 // backup is therefore stored separately. It is shown only once the cluster has sent an encrypted,
@@ -144,8 +145,8 @@ async function addRelation(
 }
 
 /**
- * Applies the latest relation of this kind from `sender` to `target`, and stores the result.
- * Returns the updated target, or undefined if it did not change.
+ * Finds the latest edit or reaction (depending on `kind`) that `sender` has made to `target`,
+ * applies it, and stores the result. Returns the updated target, or undefined if it did not change.
  */
 async function refoldTarget(
   tx: Tables,
@@ -240,7 +241,8 @@ export async function forgetBefore(tx: Tables, id: ConversationId, first: number
  * Corrects an encrypted conversation's preview and unread count, using its newest stored messages.
  *
  * The values in the cluster's list can be wrong. The cluster cannot read the messages, it counts
- * handshakes as messages, and it trusts a sender's claim that a message is a relation.
+ * MLS handshakes as messages, and it trusts a sender's claim that a message is only an edit or a
+ * reaction.
  */
 export async function withStoredMessages(
   tx: Tables,

@@ -19,8 +19,8 @@ import { mentionsUser, type Conversation, type Message } from './records.js'
 /** Messages that arrive within this time cause one notification for each conversation. */
 const BATCH_MS = 300
 /**
- * For this long after the notifier starts, messages that were sent before it started cause no
- * notification.
+ * How long the notifier ignores old messages after it starts. During this time, a message that was
+ * sent before the start causes no notification.
  *
  * The rule is limited in time because the local clock may be ahead, which would make new messages
  * look old.
@@ -153,8 +153,8 @@ export class Notifier {
       ...messages.map(({ conversation }) => conversation),
       ...shown.flatMap((data) => data?.conversationId ?? []),
     ])
-    // Fetch the missing list entries, because only the entry says whether a conversation is muted.
-    // If there is no entry, the user is notified.
+    // Fetch the missing conversation list entries, because only the entry says whether a
+    // conversation is muted. A conversation whose entry cannot be fetched is treated as not muted.
     for (const id of [...needed].filter((id) => !rows.get(id)?.listed).slice(0, LOOKUPS_MAX)) {
       const row = await this.#client.inbox.get(id).catch(() => undefined)
       if (row) rows.set(id, row)

@@ -22,7 +22,8 @@ export function pinnedMessages(
     const id = deriveConversationId(me, peer)
     const { pins, count, outbox, isCurrent, isKnown } = await source.store.pins(id, limit)
     if (!isCurrent) source.request({ kind: 'list', request: { kind: 'entry', id } })
-    // Fetch one page at a time, because that page may also contain the next missing pinned message.
+    // Fetch the history page of only the first missing message. That page may also contain the next
+    // missing pinned message.
     const missing = pins.find(({ message }) => !message)
     if (missing) source.request({ kind: 'fetch', conversation: id, before: missing.seq + 1 })
     const ops = [...outbox.ops, ...relationOps(outbox.messages)]

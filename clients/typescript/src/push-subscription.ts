@@ -99,7 +99,9 @@ export class PushSubscriber {
       return pushManager.subscribe({ userVisibleOnly: true, applicationServerKey: key })
     })
     const { endpoint, keys } = subscription.toJSON()
-    // For a subscription that this device has already registered, the cluster returns the same id.
+    // Register the subscription, and then remove this device's other registrations. If this
+    // subscription is already registered, the cluster returns its existing id, so that registration
+    // is kept.
     const { id } = await this.rest.call<{ id: string }>('POST', '/v1/push', {
       kind: 'webpush',
       endpoint,

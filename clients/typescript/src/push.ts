@@ -9,7 +9,10 @@ export { notificationData, showNotification, type NotificationData } from './not
 
 /** A push notification. It has no message content. */
 export interface PushMessage {
-  /** Use it as the notification's `tag`, so that a newer notification replaces an older one. */
+  /**
+   * The id of the conversation. Use it as the notification's `tag`, so that a newer notification
+   * replaces an older one.
+   */
   conversationId: ConversationId
   /** The newest message's sequence number. */
   seq: number

@@ -15,8 +15,9 @@ export class ReadPosition {
   #timer: ReturnType<typeof setTimeout> | undefined
 
   /**
-   * `next` returns the `seq` that follows the given one in the timeline. The timeline leaves out
-   * runs of hidden messages.
+   * `next` returns the `seq` that follows the given one in the timeline. That is not always
+   * `seq + 1`, because the timeline leaves out runs of hidden messages, such as edits and
+   * reactions.
    */
   constructor(
     private readonly report: (seq: number) => void,
@@ -40,8 +41,8 @@ export class ReadPosition {
   }
 
   /**
-   * Records that the user has seen the messages from `first` to `last`. Advances the position over
-   * them and reports it, unless a message before them is still unread.
+   * Records that the user has seen the messages from `first` to `last`. If no earlier message is
+   * still unread, advances the read position past them and reports the new position.
    */
   markSeen(
     conversation: Conversation,

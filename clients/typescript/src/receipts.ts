@@ -1,8 +1,8 @@
 // Computes the delivery state of a sent message, and the ranges of messages that this device could
 // not decrypt.
 //
-// The device never reports such messages as read (docs/reference/end-to-end-encryption.md,
-// Unreadable messages).
+// The device never reports a message that it could not decrypt as read
+// (docs/reference/end-to-end-encryption.md, Unreadable messages).
 
 import { RANGES_MAX } from './bounds.js'
 import type { ConversationId } from './ids.js'
@@ -26,8 +26,8 @@ export function deliveryState(
 }
 
 /**
- * @internal Returns the ranges of messages that this device cannot decrypt, from just after the
- * read position that the cluster has acknowledged up to `seq`.
+ * @internal Returns the ranges of messages up to `seq` that this device cannot decrypt. It only
+ * considers messages after the last read position that the cluster has acknowledged.
  */
 export async function unreadableRanges(
   tx: Tables,

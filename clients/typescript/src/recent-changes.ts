@@ -4,8 +4,10 @@
 // arrive later without the change, and nothing would correct that copy. So such changes are kept
 // and applied when the message arrives.
 //
-// Changes that a response to a conversation list request may need are kept in memory, as that
-// request is. Changes for messages in the outbox are kept in the store, as the outbox is.
+// There are two such responses. A response to a conversation list request carries each
+// conversation's last message. That request does not survive a reload, so the changes for it are
+// kept in memory. The other is the acknowledgement of a message in the outbox. The outbox is
+// stored, so the changes for it are kept in the store.
 
 import type { ConversationId } from './ids.js'
 import {
@@ -51,8 +53,9 @@ export class RecentChanges {
    * Applies the kept changes to the pins and the last message of a conversation from the cluster's
    * list.
    *
-   * The conversation's `changes` counter advances over consecutive changes only. It stops before
-   * the first change that is missing or that is not about a message.
+   * It also advances `changes`, the number of the last change that the conversation reflects. That
+   * counter advances over consecutive changes only. It stops before the first change that is
+   * missing or that is not about a message.
    */
   applyToListed(listed: Conversation): Conversation {
     let { changes, lastMessage } = listed
@@ -109,8 +112,8 @@ async function sendingConversations(tx: Tables): Promise<Set<ConversationId>> {
 }
 
 /**
- * Applies a change to a message. A change that is older than the message is ignored, because it
- * dates from before a restore of the cluster.
+ * Applies a change to a message, unless the change is older than the message. Such a change dates
+ * from before a restore of the cluster, when another message had this seq.
  */
 function replay(message: Message, change: Change): Message {
   return change.at >= message.at && mayChange(change, message)

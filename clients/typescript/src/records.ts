@@ -117,8 +117,8 @@ export function isReadable({ encryption = 'opened', deleted }: Message): boolean
 }
 
 /**
- * @internal Whether the message is an edit or a reaction. If this device has no keys to decrypt the
- * message, it has to rely on the sender's `silent` flag.
+ * @internal Whether the message is a relation: an encrypted edit or reaction. If this device has no
+ * keys to decrypt the message, it has to rely on the sender's `silent` flag.
  */
 export function isRelation({ relation, silent, encryption }: Message): boolean {
   return (
@@ -168,7 +168,7 @@ export interface Message {
   /** The position in the conversation: 1, 2, 3 and so on. */
   seq: number
   sender: string
-  /** The other side of the conversation as this user sees it, and so where a reply goes. */
+  /** The other side of the conversation as this user sees it. Send a reply to this peer. */
   peer: Peer
   /** The id that the sender chose. */
   messageId: string
@@ -395,19 +395,26 @@ export interface Conversation {
   /** @internal The read cursor as the cluster last reported it. */
   acknowledgedRead?: number | undefined
   /**
-   * @internal The cluster counted no message up to this seq as unread. This includes the messages
-   * from before this user joined.
+   * @internal No message up to this seq counts as unread, because the cluster reported an unread
+   * count of 0 when this was the last seq. That also covers the messages from before this user
+   * joined.
    */
   noUnreadUpTo?: number | undefined
   /** @internal Number of the last applied change. */
   changes: number
   /** @internal The order number that the next message of this device gets. */
   nextOrder: number
-  /** @internal It has appeared in the cluster's conversation list, so `read` reflects the user's other devices. */
+  /**
+   * @internal Whether the conversation's entry has been fetched from the cluster's list. If so,
+   * `read` includes what the user has read on other devices.
+   */
   listed?: boolean
   /**
    * @internal The generation of the stored conversation list in which this conversation's entry was
-   * fetched. Absent if the entry is out of date.
+   * fetched.
+   *
+   * A new generation starts whenever the list is loaded again from its first page. Absent if the
+   * entry is out of date.
    */
   generation?: number | undefined
   /**
@@ -422,14 +429,14 @@ export interface Conversation {
   announced?: number
   /**
    * @internal Set if the history was rewritten after the conversation had become encrypted. It
-   * holds the highest cursors from before the rewrite.
+   * holds the highest values of `last` and `read` from before the rewrite.
    */
   beforeRewrite?: { last: number; read: number } | undefined
   /** @internal When this device last received the channel's head, by the local clock. */
   headAt?: number | undefined
   /**
-   * @internal The channel's seq and change number as of the last head that made this device skip
-   * changes.
+   * @internal Set if this device has missed changes (such as edits) in a channel, because a head
+   * skipped them. It holds the last seq and the last change number of the most recent such head.
    */
   skipped?: { seq: number; change: number } | undefined
   /** @internal `role` and `canPost` reflect the changes up to this number. */
@@ -703,9 +710,9 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
     next.at = message.at
     next.lastMessage = message
     next.left = false
-    // The response to this device's own send can arrive before the backlog of earlier messages.
-    // Count the messages in between as unread here, as is done for the messages before a channel's
-    // head.
+    // If this message does not directly follow the last known one, count the messages in between as
+    // unread, as is done for the messages before a channel's head. This happens when the response
+    // to this device's own send arrives before the backlog of earlier messages.
     if (old.listed && !old.left && old.last > 0)
       next.unread += Math.max(0, message.seq - 1 - Math.max(old.last, old.read))
     if (isControl(message)) {
@@ -727,8 +734,8 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
 /**
  * Advances the read cursor to `seq`, which the user has read on this or another device.
  *
- * The caller knows that the cursor moves past at least `passed` unread messages and `mentioned`
- * mentions.
+ * `passed` is the number of unread messages that the caller knows the cursor moves past, and
+ * `mentioned` is the number of mentions among them. The true numbers may be higher.
  */
 export function withRead(old: Conversation, seq: number, passed = 0, mentioned = 0): Conversation {
   if (seq <= old.read) return old
@@ -750,9 +757,9 @@ export function withCleared(old: Conversation, seq: number): Conversation {
     unread,
     clearedUpTo: Math.max(old.clearedUpTo ?? 0, seq),
     first: Math.max(old.first, seq + 1),
-    // The conversation is hidden if no message follows `seq`, and stays hidden if only handshakes
-    // follow. Only the cluster's list entry can tell the second case, so keep the value that came
-    // from the entry.
+    // Hide the conversation if no message follows `seq`. It must also stay hidden if only
+    // handshakes follow, but only the cluster knows whether that is so. So if the cluster's list
+    // entry already reported the conversation as hidden for this `seq`, keep that.
     hidden: last === seq || (old.hidden && old.clearedUpTo === seq),
     lastMessage: (old.lastMessage?.seq ?? 0) > seq ? old.lastMessage : undefined,
     mentions: Math.min(old.mentions, unread),
@@ -848,20 +855,22 @@ export function withRole(
 
 /**
  * @internal Whether this user's role in a channel has to be fetched. That is the case if the role
- * is unknown, or if a change that a head skipped may have altered it.
+ * is unknown, or if this device has missed changes that may have altered it.
  */
 export function needsRole({ kind, left, roleAsOf, skipped }: Conversation): boolean {
   return kind === 'channel' && !left && (roleAsOf ?? -1) < (skipped?.change ?? 0)
 }
 
 /**
- * Merges the local unread count with the list's. The local count is more recent if the user has
- * read something that is not confirmed yet, or if a message arrived after the list was built.
+ * Merges the local unread count (`old`) with the one in the cluster's list entry (`listed`).
+ *
+ * The entry's count is used unless the local count is more recent. That is so if the user has read
+ * something that is not confirmed yet, or if a message arrived after the cluster built the entry.
  */
 function mergedUnread(old: Conversation, listed: Conversation): number {
   if (old.read <= listed.read && old.last <= listed.last) return listed.unread
-  // If the conversation has not appeared in the cluster's list before, the local count covers only
-  // the messages that were delivered to this device.
+  // If no list entry was fetched before, the local count covers only the messages that were
+  // delivered to this device, and may be too low. In that case, use the larger of the two counts.
   const unread = old.listed
     ? old.unread + Math.max(0, listed.last - old.last)
     : Math.max(old.unread, listed.unread)
@@ -896,7 +905,8 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
     listed.last < old.last || lacksChanges || (lastMessage !== undefined && isControl(lastMessage))
   const unread = mergedUnread(old, listed)
   // In an encrypted conversation, do not trust an unread count of 0 from the cluster. The cluster
-  // leaves a message out of the count whenever its sender claims that it is a relation.
+  // leaves a message out of the count if its sender claims that it is only an edit or a reaction,
+  // and cannot check that claim.
   const hasNoUnread =
     listed.unread === 0 && !listed.unreadCapped && !listed.encrypted && !old.encrypted
   const unexpired = (old.lastMessage?.seq ?? 0) >= listed.first ? old.lastMessage : undefined
@@ -937,8 +947,9 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
     encrypted: old.encrypted || listed.encrypted,
     read: Math.max(old.read, listed.read),
     unread,
-    // If the unread count is capped, the cluster has searched further for mentions than it has
-    // counted messages, so `mentions` may exceed `unread`.
+    // Normally there cannot be more mentions than unread messages. But if the cluster stopped
+    // counting unread messages (`unreadCapped`), it has still searched further back for mentions,
+    // so `mentions` may exceed `unread`.
     mentions: Math.min(listed.unreadCapped ? Infinity : unread, mergedMentions(old, listed)),
     deliveredToAll: Math.max(old.deliveredToAll, listed.deliveredToAll),
     readByAll: Math.max(old.readByAll, listed.readByAll),
@@ -984,8 +995,9 @@ function hasNotice({ newDevices, encryption }: Message): boolean {
 export function hasDiverged(old: Message | undefined, received: Message): boolean {
   if (!old) return false
   if (old.chain && received.chain) return old.chain !== received.chain
-  // If either copy is a handshake, a different message id does not count as divergence. Otherwise a
-  // node could hide a handshake by sending another message with the same seq.
+  // Without both hash chain values, compare the message ids, unless either copy is a handshake.
+  // Divergence discards the stored history, so a node could otherwise hide a handshake by sending
+  // another message with the same seq.
   const hasHandshake = [old, received].some((copy) => isHandshake(copy) || hasNotice(copy))
   return !hasHandshake && old.messageId !== received.messageId
 }
@@ -996,8 +1008,8 @@ export function wasEncrypted({ encrypted, beforeRewrite }: Conversation): boolea
 }
 
 /**
- * @internal Whether a message is old history that must not be presented as new after the
- * conversation's history was rewritten.
+ * @internal Whether a message must not be presented as new, because it may be a replay or a forgery
+ * that followed a rewrite of the conversation's history.
  *
  * Any node can claim that it has lost an encrypted conversation's history. The node could then
  * deliver an old message again, or deliver plaintext of its own with a sequence number from before
@@ -1190,8 +1202,9 @@ export function renumber(pending: OutgoingMessage[], next: number): OutgoingMess
  * Finds the newest gap in `seqs`, searching down from `last`, and returns the sequence number just
  * above that gap.
  *
- * Returns 0 if no seq is missing between the oldest of `seqs` and `last`, or if there is nothing to
- * fetch.
+ * Returns 0 if no seq is missing between the oldest of `seqs` and `last`. If `seqs` is empty,
+ * everything from `first` to `last` is the gap, and the result is 0 only if that range is empty
+ * too.
  */
 export function findGap(seqs: number[], last: number, first: number): number {
   let expected = last

@@ -3,11 +3,11 @@
 // Such an edit or reaction is a message with a `Relation`, which a device applies to the message
 // that it targets (docs/reference/end-to-end-encryption.md, Edits and reactions).
 //
-// Relations are indexed by the seq of their target. The index key also contains the relation's
+// Relations are kept in an index. The prefix of an index key holds the target's seq, the relation's
 // sender and kind, and the identity (sender and message id) that the relation claims for its
-// target. The relation that takes effect is therefore the last row under a key prefix, in whatever
-// order the relations arrived. A relation that claims the wrong identity for its target falls under
-// a different prefix, and is never read.
+// target. Of the relations with the same prefix, the latest is the one that takes effect. It is the
+// last row under that prefix, in whatever order the relations arrived. A relation that claims the
+// wrong identity for its target falls under a different prefix, and is never read.
 
 import { invalid } from './errors.js'
 import {
@@ -27,7 +27,10 @@ import { decodeBody } from './wire.js'
  */
 const REACTION_BYTES_MAX = 64
 
-/** A row of the index. `seq` and `sender` are those of the relation, and `target` is the `seq` that it changes. */
+/**
+ * A row of the relation index. `seq` and `sender` are those of the edit or reaction itself, and
+ * `target` is the `seq` of the message that it applies to.
+ */
 export interface StoredRelation extends Position {
   key: string
   sender: string

@@ -104,12 +104,12 @@ const BYTES_PER_MS_MIN = 4
  */
 const REPLICATED_BYTES_PER_MS_MIN = 2_000
 /**
- * How often the client asks for the offset of an interrupted upload. Only one node has the bytes of
- * a partial upload, so the retries last long enough for that node to restart.
+ * How many times the client tries to ask for the offset of an interrupted upload. Only one node has
+ * the bytes of a partial upload, so the attempts go on long enough for that node to restart.
  */
 const OFFSET_ATTEMPTS_MAX = 5
 const OFFSET_RETRY_DELAY_MS = 3_000
-/** How long the cluster's size limit is used before it is fetched again. */
+/** How long the cluster's upload size limit is cached before it is fetched again. */
 const UPLOAD_LIMIT_TTL_MS = 10_000
 const TUS_HEADERS = { 'tus-resumable': '1.0.0' }
 const LIST_PAGE_MAX = 100
@@ -136,7 +136,7 @@ const RESPONSE_BYTES_MAX = 16 << 20
 
 /** Problem codes that mean that a conversation has no keys. */
 const NOT_ENCRYPTED_CODES = new Set(['not_encrypted', 'no_such_conversation', 'not_found'])
-/** Problem codes that mean that a conversation is not, or no longer, the user's. */
+/** Problem codes that mean that the user is not, or no longer, a member of a conversation. */
 const NOT_LISTED_CODES = new Set(['no_such_conversation', 'not_a_member'])
 
 /** Asks for a page of the list, or with `since` for its changes. */
@@ -216,8 +216,8 @@ export class RestClient {
     await this.options.exclusively(async () => {
       if (await isStored()) return
       const session = await this.#requestToken('start', this.baseUrl).catch((error: unknown) => {
-        // The callback may have returned a cached token from before a sign-out, so ask it once
-        // more.
+        // If the token's session has ended, the callback may have returned a cached token from
+        // before a sign-out. Ask the callback once more.
         if (!(error instanceof SynodError) || error.code !== 'session_ended') throw error
         return this.#requestToken('rejected', this.baseUrl)
       })
@@ -684,7 +684,10 @@ export class RestClient {
     }))
   }
 
-  /** Returns a user's key packages. With `needsIdentity`, also says whether the key backup lacks their identity. */
+  /**
+   * Returns a user's key packages. With `needsIdentity`, also reports whether the key backup lacks
+   * that user's identity.
+   */
   async listDevices(user: string, needsIdentity: boolean): Promise<DeviceListing> {
     const packages = await this.keyPackages(user)
     // Check whether the key backup has an identity for the user. If it does, that identity should
@@ -962,12 +965,12 @@ function authHeaders({
 }
 
 /**
- * Whether `renewed` may replace a session that came from an issuer's token.
+ * Whether `renewed` may replace `old`, which is a session that came from an external issuer's JWT.
  *
  * A change of user would erase the store, and a change of device would erase the encryption keys,
- * so a node must not be able to cause either. The device may therefore change in only two cases:
- * the token's claims have changed, or the new device is the one derived from this installation's id
- * (docs/reference/authentication.md, Devices).
+ * so a node must not be able to cause either. The user may never change. The device may change in
+ * only two cases: the token's claims have changed, or the new device is the one derived from this
+ * installation's id (docs/reference/authentication.md, Devices).
  */
 function mayReplace(old: Session, renewed: Session): boolean {
   if (renewed.user !== old.user) return false
@@ -1146,8 +1149,8 @@ function checkDeviceId(id: unknown): void {
 }
 
 /**
- * Returns the URI of an upload's asset. The URI becomes part of the message, so a node must not be
- * able to put arbitrary text into it.
+ * Returns the URI of an upload's asset, after validating what the node supplied. The URI becomes
+ * part of the message, so a node must not be able to put arbitrary text into it.
  */
 function assetUri(upload: string): string {
   const id = upload.slice(upload.lastIndexOf('-') + 1)
@@ -1165,9 +1168,9 @@ function toMessages({ messages }: MessagePage, me: string, expected?: Conversati
 function toListResponse(page: ListPage, me: string, fetchedAt: number): ListResponse {
   const hidden = page.hidden?.slice(0, LIST_PAGE_MAX) ?? []
   const entries = [...page.conversations.slice(0, LIST_PAGE_MAX), ...hidden]
-  // A conversation that is listed as removed has only been left if it is not also listed as hidden.
-  // The cluster lists hidden conversations as removed too, for the sake of clients that do not know
-  // about hiding.
+  // The cluster lists a hidden conversation both as hidden and as removed, for the sake of clients
+  // that do not know about hiding. So the user has left a removed conversation only if it is not
+  // also listed as hidden.
   const hasLeft = (id: string) => !hidden.some(({ conversationId }) => conversationId === id)
   const profiles = new Map<string, ProfileRow>()
   for (const entry of entries) {

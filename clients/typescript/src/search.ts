@@ -84,8 +84,8 @@ export async function search(
     ? store.someConversations([conversation])
     : store.conversations())
   const rows = stored.filter((row) => !row.left).sort((a, b) => b.at - a.at)
-  // After the history was rewritten, only `encryptionRequested` shows that a conversation was
-  // encrypted.
+  // Count a conversation with `encryptionRequested` as encrypted too. After the history of an
+  // encrypted conversation was rewritten, that flag is the only sign that it was encrypted.
   const isEncrypted = (row: Conversation) => row.encrypted || row.encryptionRequested
   const plain = rows.filter((row) => !isEncrypted(row))
   // If all conversations are encrypted, do not ask the cluster: it would learn the search words and

@@ -142,8 +142,8 @@ const EXPIRING_MAX = 100
  */
 const COUNTED_MAX = 1_000
 /**
- * The most changes that a timeline shows. A limit is needed because any user can rename a group any
- * number of times.
+ * The most changes to a group, such as renames, that a timeline shows. A limit is needed because
+ * any user can rename a group any number of times.
  */
 const TIMELINE_CHANGES_MAX = 1_000
 /** Maps the numeric `role` of a change to its name. */
@@ -213,8 +213,9 @@ export class Store {
         await tx.meta.put('listIndexed', true)
         await tx.meta.put('keysConverted', true)
       }
-      // A new session is a new device. It gets no list changes from before it existed, so clear the
-      // list's token. It also has yet to join the encrypted conversations.
+      // A new session is a new device, and the cluster reports no list changes from before a device
+      // existed. Clear the list's token, so that the list is loaded again. The new device also has
+      // yet to join the encrypted conversations.
       const list = await tx.meta.get('list')
       if (list) await tx.meta.put('list', { ...list, token: '' })
       await adoptKeys(tx)
@@ -440,8 +441,8 @@ export class Store {
   }
 
   /**
-   * Returns the oldest run of missing messages whose seqs are at least `from` and below `before`.
-   * If the run is long, returns only its first part.
+   * Returns the oldest range of consecutive missing messages whose seqs are at least `from` and
+   * below `before`. If the range is long, returns only its first part.
    */
   async firstGap(id: ConversationId, from: number, before: number): Promise<SeqRange | undefined> {
     for (let first = from; first < before;) {
@@ -464,8 +465,9 @@ export class Store {
     if (this.storage.persistent) return
     await this.#run('write', async (tx) => {
       const [row, backup] = await Promise.all([tx.conversations.get(id), activeBackup(tx)])
-      // In an encrypted conversation, keep the messages whose reading is not confirmed yet. A
-      // message that is missing at the time of the confirmation would be reported as unreadable.
+      // In an encrypted conversation, keep the messages after the last read position that the
+      // cluster has acknowledged. A read confirmation reports any of those that are missing from
+      // the store as unreadable.
       const first = row?.encrypted ? Math.min(seq, (row.acknowledgedRead ?? 0) + 1) : seq
       if (first <= 1) return
       await forgetBefore(tx, id, first)
@@ -667,8 +669,8 @@ export class Store {
   /**
    * Queues the removal of a conversation's unread mark, and returns whether it had one.
    *
-   * The removal needs a request of its own, because no read confirmation is sent when the user only
-   * rereads messages.
+   * A read confirmation would also remove the mark, but none is sent if the user only rereads
+   * messages. The removal therefore needs a request of its own.
    */
   removeUnreadMark(conversation: ConversationId): Promise<boolean> {
     return this.#run('write', async (tx) => {
@@ -713,8 +715,8 @@ export class Store {
       updateConversation(tx, id, (stored) => {
         const old = withKind(stored, stored.kind, posting)
         if (asOf < (old.roleAsOf ?? 0)) return old
-        // A channel may have been stored from its head before its list entry arrived. In that case,
-        // also fill in its title and member count.
+        // If the channel's list entry has not arrived yet, the channel is only known from its head,
+        // which has no title or member count. In that case, fill those in too.
         return {
           ...withRole(old, role, asOf, capabilities),
           ...(!old.listed && { title: name || old.title, memberCount }),
@@ -844,9 +846,9 @@ export class Store {
    * Applies a batch of records atomically. Returns the resulting updates, and the conversations
    * whose history was found to be rewritten.
    *
-   * It does nothing if `isStale` returns true when the transaction runs. In a frozen tab, the
-   * transaction can run long after the call, and another tab may have advanced the encryption keys
-   * by then.
+   * It does nothing if `isStale` returns true when the transaction runs. The check is needed
+   * because in a frozen tab the transaction can run long after the call, and another tab may have
+   * advanced the encryption keys by then.
    */
   record(
     entries: StoreRecord[],
@@ -1021,10 +1023,12 @@ async function applyEntryFrame(
 }
 
 /**
- * Applies a head to its conversation.
+ * Applies a head, which is the latest seq that a node sends instead of a backlog, to its
+ * conversation.
  *
- * If a channel's head skips changes, those may have edited or deleted any stored message. So all
- * stored messages of the channel are discarded, to be fetched again. The outbox is not affected.
+ * A channel's head can also skip changes, and those may have edited or deleted any stored message.
+ * In that case all stored messages of the channel are discarded, to be fetched again. The outbox is
+ * not affected.
  */
 async function applyHead(tx: Tables, head: Head, now: number): Promise<void> {
   const old = await tx.conversations.get(head.conversation)
@@ -1052,8 +1056,9 @@ async function applyFailed(
   if (!message) return
   if (message.relation) return tx.outbox.delete(id) // Like any refused operation, it is not kept for a retry.
   await tx.outbox.put({ ...message, failed: problem })
-  // The stored role may be out of date: leaving and joining again resets a role without producing a
-  // change.
+  // The cluster did not allow the user to post, so the stored role may be out of date. Forget it.
+  // This can happen because leaving and joining again resets a role without any change being
+  // delivered.
   if (problem.code === 'posting_not_allowed')
     await updateConversation(tx, message.conversation, (old) => ({
       ...old,
@@ -1214,8 +1219,9 @@ async function applyMessages(
     let received = withOwnPeer(message, me)
     const copy = await tx.messages.get(numbered(id, message.seq))
     if (hasDiverged(copy, message)) {
-      // Discarding the history saves the conversation's cursors, which must include the earlier
-      // messages of this batch. So write the pending row first.
+      // `discardHistory` records the conversation's cursors as they were before the rewrite, and
+      // reads them from the store. They must include the earlier messages of this batch, so first
+      // write the row that is still pending in `rows`.
       const pending = rows.get(id)
       if (pending) await tx.conversations.put(pending)
       await discardHistory(tx, id, rewritten)
@@ -1232,9 +1238,9 @@ async function applyMessages(
     rows.set(id, row)
     if (stored.relation || (stored.encryption && stored.seq <= (old?.last ?? 0))) inexact.add(id)
     if (!old) tx.updates.push({ type: 'conversation', event: { type: 'added', conversation: row } })
-    // A message that is already stored is not necessarily a redelivery, because the list or a
-    // history page may have stored it first. Only the `announced` cursor shows whether it was
-    // delivered before.
+    // Decide whether to emit a `message` event. A message that was already stored may still be
+    // arriving for the first time, because a list entry or a history page may have stored it. Only
+    // the `announced` cursor shows whether it was delivered before.
     if (
       page ||
       message.seq <= (row.announced ?? 0) ||
@@ -1261,15 +1267,19 @@ async function applyMessages(
   }))
 }
 
-/** Applies to a page the changes that arrived while it was in flight. */
+/**
+ * Updates the messages of a history page with the edits, deletions and reactions that arrived while
+ * the page was in flight.
+ */
 async function withOvertakingChanges(
   tx: Tables,
   messages: Message[],
   changes: Change[],
 ): Promise<Message[]> {
   const last = changes.at(-1)
-  // Changes below the conversation's change cursor are redeliveries. The page is newer than they
-  // are, so applying them could only undo later changes.
+  // If these changes are older than the last change that the conversation has applied, they are
+  // redeliveries. The page already reflects them, and applying them again could only undo later
+  // changes.
   if (!last || last.number < ((await tx.conversations.get(last.conversation))?.changes ?? 0))
     return messages
   return messages.map((message) =>
@@ -1288,7 +1298,8 @@ async function discardHistory(
 ): Promise<void> {
   known.add(id)
   const row = await tx.conversations.get(id)
-  // A node must not be able to turn encryption off by claiming that it lost the history.
+  // Resetting the conversation below clears its `encrypted` flag, so request encryption again.
+  // Otherwise a node could turn encryption off by claiming that it lost the history.
   if (row?.encrypted) await requestEncryption(tx, id, row.peer)
   // Keep the decrypted plaintexts. They supply the content of the messages that are in both the old
   // and the new history.
@@ -1321,9 +1332,9 @@ async function applyChange(
     const old = await tx.messages.get(numbered(conversation, what.seq))
     if (old && !mayChange(change, old)) return advanceChanges(tx, change)
     if (!old) await keepEarlyChange(tx, change)
-    // In an encrypted conversation, a change is only valid for a message from before encryption
-    // began. The changed message is not stored, so that cannot be checked. Ignore the change,
-    // because the node may have forged its text.
+    // Ignore an edit or a reaction to a message that is not stored, if the conversation is
+    // encrypted. Such a plaintext change is only valid for a message from before encryption began.
+    // Without the message that cannot be checked, and the node may have forged the change.
     if (!old && row?.encrypted && what.kind !== 'deleted') return advanceChanges(tx, change)
     const now = old && withChange(old, change)
     const event = { conversation, seq: what.seq, by: change.by, message: now }
@@ -1341,8 +1352,9 @@ async function applyChange(
       )
       if (row && isUnread(row, old, me)) {
         const added = countMentions([now], me) - countMentions([old], me)
-        // If the fetched list entry already reflects this change, its count of mentions includes
-        // it.
+        // Adjust the count of mentions, unless the fetched list entry already reflects this change
+        // and so includes it in its count. In an encrypted conversation the count is local, so it
+        // is always adjusted.
         if (added !== 0 && (row.encrypted || change.number > (row.listedChanges ?? 0)))
           await updateConversation(tx, conversation, (row) => ({
             ...row,
@@ -1350,12 +1362,13 @@ async function applyChange(
           }))
       }
       if (row && now.deleted && isUnread(row, old, me)) {
-        // Lower the unread count by one, but not below the number of stored unread messages,
-        // because the count from the cluster's list may already reflect the deletion.
+        // An unread message was deleted, so lower the unread count by one. But the count may have
+        // come from a list entry that already reflects the deletion. So do not go below the number
+        // of unread messages in the store.
         //
-        // The number of stored messages is never used to raise the count, because some of them may
-        // be from before this user joined. A large count is not checked against the stored messages
-        // at all. The next list entry corrects it.
+        // That number is never used to raise the count, because some stored messages may be from
+        // before this user joined. A large count is not checked against the stored messages at all.
+        // The next list entry corrects it.
         const stored =
           row.unread > CHUNK_ROWS
             ? []
@@ -1409,7 +1422,9 @@ function withGroupChange(old: Conversation, { what, number }: Change, me: string
   if (what.kind !== 'added' && what.kind !== 'removed') return old
   const added = what.kind === 'added' ? what.members.length : -1
   const memberCount = Math.max(0, old.memberCount + added)
-  // The entry of a small group names its members, so it is fetched again when it is next shown.
+  // The list entry of a small group contains the names of its members, and the members have just
+  // changed. Clear `generation` to mark the entry as out of date, so that it is fetched again when
+  // it is next shown.
   const isSmall = Math.min(old.memberCount, memberCount) <= SMALL_GROUP_MEMBERS_MAX
   return { ...old, memberCount, ...(old.capabilities && isSmall && { generation: undefined }) }
 }
@@ -1432,7 +1447,8 @@ async function applyStored(
     copy = undefined
   }
   // Take the reactions from the stored copy only if the message is plaintext. An encrypted message
-  // gets its reactions only from relations, because a node could forge those in a copy.
+  // only accepts encrypted reactions (relations), because a node could have forged the reactions in
+  // the copy.
   const message =
     copy && !sent.sealed
       ? { ...original, reactions: copy.reactions }
@@ -1476,9 +1492,10 @@ async function renumberOutbox(
 /**
  * Takes over the outbox for a new session.
  *
- * A new session is a new device. So order numbers restart, and it is unknown whether the cluster
- * stored the messages that the old device had already attempted. An attempted relation (an
- * encrypted edit or reaction) is sent again anyway, since repeating it changes nothing.
+ * A new session is a new device, so order numbers restart. It is unknown whether the cluster stored
+ * the messages that the old device had already attempted, so those are marked as failed with an
+ * unknown outcome. The exception is an encrypted edit or reaction, which is sent again because
+ * repeating it changes nothing.
  */
 async function adoptOutbox(tx: Tables): Promise<void> {
   const outbox = await tx.outbox.getAll()

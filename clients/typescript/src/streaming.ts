@@ -82,7 +82,8 @@ export class StreamedAnswer {
 
   /** Removes the unfinished answer from the readers' screens. */
   async withdraw(): Promise<void> {
-    // Wait for a partial that is still being posted, because it would make the answer reappear.
+    // Before withdrawing the answer, wait for any partial that is still being posted. If it arrived
+    // after the withdrawal, it would make the answer reappear.
     await this.#posting
     if (this.#wasShown) await this.sink.withdraw()
   }

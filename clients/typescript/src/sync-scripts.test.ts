@@ -35,8 +35,8 @@ type SendResult = MessageInitShape<typeof pb.SentSchema>['result']
 class ScriptedNode {
   isOnline = false
   /**
-   * Set if the node cannot resume the device and resets it instead. It is the seq at which the
-   * history ends.
+   * The seq at which the history ends. It is set only if the node is to tell the device that it
+   * cannot resume, and must reset its state.
    */
   resetAt: bigint | undefined
   connection: connection.Connection | undefined
@@ -391,7 +391,8 @@ test.each(readdirSync(DIRECTORY).filter((name) => name !== 'README.md'))('%s', a
   const replay = new Replay()
   vi.useFakeTimers()
   vi.spyOn(Math, 'random').mockReturnValue(0.5)
-  // WebCrypto works in real time. Without it the client has no keys, and otherwise works normally.
+  // Remove WebCrypto, because it runs in real time instead of virtual time. Without it the client
+  // has no encryption keys, but otherwise works normally.
   vi.stubGlobal('crypto', undefined)
   vi.stubGlobal('fetch', async (url: string) => replay.node.fetch(url))
   vi.spyOn(connection, 'connect').mockImplementation(async () => replay.node.accept())

@@ -121,7 +121,10 @@ interface Meta extends MetaLists {
   listSynced: boolean
   /** Whether the conversations that version 0.1 stored have been added to the table `listIndex`. */
   listIndexed: boolean
-  /** Where the search of the list for encrypted conversations continues; null at the end. */
+  /**
+   * The list position at which the scan for encrypted conversations continues. It is null once the
+   * scan has finished.
+   */
   encryptedScan: string | null
   unreadTotal: UnreadTotal
   policies: Policies
@@ -132,7 +135,10 @@ interface Meta extends MetaLists {
    * row is read often.
    */
   [key: `draft/${ConversationId}`]: OutgoingFile[]
-  /** Changes to messages that are not stored, and that may still be in the outbox. */
+  /**
+   * Edits, deletions and reactions that arrived for messages that are not stored. They are kept
+   * because those messages may still be in the outbox.
+   */
   earlyChanges: Change[]
   backup: BackupState
   identity: Omit<IdentityStatus, 'loading'>
@@ -263,8 +269,8 @@ function openMessages(tx: PreloadingTransaction, mark: MarkMessage) {
 function openConversations(tx: PreloadingTransaction, mark: MarkMessage) {
   const table = openTable<Conversation>(tx, 'conversations', (row) => row.id, boundPreview)
   /**
-   * The index keys of the rows that this transaction has seen. With them, a write need not first
-   * read the old row.
+   * The current `listIndex` keys of each conversation that this transaction has read or written. A
+   * write must replace the old keys, and this cache saves it from reading the old row to find them.
    */
   const known = new Map<ConversationId, string[]>()
   const get = async (id: ConversationId) => {
@@ -342,7 +348,10 @@ export function openTables(transaction: Transaction) {
       for (const name of TABLES) await tx.delete(name, ALL_KEYS)
     },
     updates: [] as StoreUpdate[],
-    /** Caches the highest sequence number that a relation targets, by conversation. */
+    /**
+     * Caches, for each conversation, the highest sequence number that any encrypted edit or
+     * reaction refers to.
+     */
     lastTargets: new Map<ConversationId, number>(),
   }
 }

@@ -1,10 +1,12 @@
 // Elects the one client that owns the connection, among the tabs that share a storage.
 //
 // The tab that holds a Web Lock is the leader; when it closes, another tab takes over. Durable data
-// goes through the store, and only transient messages pass between tabs. A tab withdraws from the
-// election while the browser freezes it. A leader that stops without notice keeps its lock, so a
-// visible tab that gets no reply from the leader steals the lock. A client whose storage is not
-// shared is always the leader.
+// goes through the store, and only transient messages pass between tabs. A client whose storage is
+// not shared is always the leader.
+//
+// A tab withdraws from the election while the browser freezes it. If a leader stops running without
+// notice, it keeps its lock. A visible tab that gets no reply from the leader therefore steals the
+// lock.
 
 import type { CoreEvent, LiveEvent } from './core.js'
 import type { Engine } from './engine.js'
@@ -239,9 +241,10 @@ export class Tabs {
           stopObserving()
           if (this.#engine === engine) this.#engine = undefined
           this.#stopping = engine.stop()
-          // The lock is normally held until the batch in progress ends. A frozen tab cannot finish
-          // the batch, so it releases the lock at once. That is safe: either the batch is dropped,
-          // or its transaction runs before those of the next leader.
+          // A resigning leader normally holds the lock until the engine's current batch ends. A
+          // frozen tab cannot finish the batch, so it releases the lock at once. That is safe:
+          // either the batch is dropped, or its store transaction runs before those of the next
+          // leader.
           resolve(isFreezing ? undefined : this.#stopping)
         }
       })

@@ -55,11 +55,17 @@ export async function listThread(
 export function thread(source: ViewSource, peer: Peer, root: number): Thread {
   if (!Number.isSafeInteger(root) || root < 1) throw invalid('root', 'must be the seq of a message')
   /**
-   * The store has every reply from the root up to, but not including, `next`. `change` is the
-   * number of the last change that a channel's head had skipped when this was checked.
+   * How far the store is known to be complete: it has every reply from the root up to, but not
+   * including, the seq `next`.
+   *
+   * `change` is the conversation's `skipped.change` at the time of that check. If that value
+   * changes, a channel's head has discarded the stored messages, and the check must be repeated.
    */
   let checked = { next: root, change: 0 }
-  /** The `before` of each page that was requested since the last `loadMore`. */
+  /**
+   * The history pages that were requested since the last `loadMore`. Each is identified by its
+   * `before`, the seq before which it ends.
+   */
   const requested = new Set<number>()
   /**
    * The cluster's listing of the thread.
@@ -81,7 +87,10 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
     listed = { missing: [root, ...seqs.slice(-REPLIES_MAX)], upTo: after ?? last }
   }
 
-  /** Returns the `before` of the oldest page that is missing, or 0. */
+  /**
+   * Finds the oldest history page that the thread needs and the store lacks. Returns the seq before
+   * which that page ends, or 0 if no page is missing.
+   */
   async function nextPage(conversation: Conversation): Promise<number> {
     const { id, first, last, left, skipped, encrypted } = conversation
     const change = skipped?.change ?? 0
@@ -103,8 +112,8 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
     if (!gap || left) return 0
     if (listed === 'unasked' && !encrypted && last - gap.first >= HISTORY_PAGE_SIZE) {
       listed = 'pending'
-      // A failure of the listing is not an error. The view then reads every page, which gives the
-      // same result.
+      // If the cluster cannot list the thread, do not report an error. The view then fetches every
+      // history page after the root, which gives the same result.
       void list(conversation)
         .catch(() => {
           listed = 'unavailable'
@@ -143,8 +152,8 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
       conversation,
       loading: isFetching || !isKnown,
       hasMore: before > 0 && !isFetching,
-      // Do not show a root that is a relation or a handshake. Nothing keeps the sender of an
-      // encrypted reply from naming such a message as the root.
+      // Do not show a root that is an encrypted edit or reaction, or a handshake. Nothing keeps the
+      // sender of an encrypted reply from naming such a message as the root.
       root:
         rootMessage && !isControl(rootMessage) ? withPendingOps(rootMessage, ops, me) : undefined,
       replies: replies.map((reply) => withPendingOps(reply, ops, me)),

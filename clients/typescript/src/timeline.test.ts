@@ -475,8 +475,8 @@ const reaction = {
   relation: { kind: 'reaction' as const, seq: 1, sender: bob.name, messageId: 'm1' },
 }
 /**
- * Returns a log with a run of `length` special messages, and 100 ordinary messages on each side of
- * it.
+ * Returns a log with `length` consecutive messages that have the fields in `over`, and 100 ordinary
+ * messages before and after them.
  */
 const logWithRun = (length: number, over: Partial<Message>) => {
   return logOf(length + 200).map((one) =>

@@ -28,8 +28,8 @@ import { replyCounts } from './thread-index.js'
 import type { ThreadPage, Timeline, TimelineOptions, TimelineSnapshot } from './types.js'
 
 /**
- * The most times that one read scans further along runs of hidden messages. After that, it returns
- * what it has found so far.
+ * The most times that one read scans the store to skip a run of hidden messages (see
+ * hidden-runs.ts). After that, the read returns what it has found so far.
  */
 const SCANS_MAX = 10
 
@@ -50,11 +50,13 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
   const { pageSize = 50, maxMessages = 1_000, start = 'end', hidesDeleted } = options
   const runs = new HiddenRuns()
   /**
-   * The window consists of the newest `limit` messages before `until`. `until` is `ahead` messages
-   * after `anchor`.
+   * The range of messages that the timeline shows.
    *
-   * Once the window has been extended, it grows to keep all messages from `since` on. None of these
-   * counts includes the messages that `runs` skips.
+   * It consists of the newest `limit` messages before the seq `until`. `until` is computed as
+   * `ahead` messages after the seq `anchor`, and is infinite while the window follows new messages.
+   *
+   * Once the window has been extended, it grows to keep all messages from the seq `since` on. None
+   * of these counts includes the hidden messages that `runs` skips.
    */
   let window = {
     limit: Math.min(pageSize, maxMessages),
@@ -66,7 +68,8 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
   /** The stored messages in the window, including handshakes and relations. */
   let stored: Message[] = []
   /**
-   * The window was moved to another position, so the messages in `stored` need not stay in view.
+   * Whether the window has jumped to another position. If so, the messages in `stored` need not
+   * stay in view.
    */
   let hasJumped = false
   const position = new ReadPosition(
@@ -85,15 +88,16 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
    */
   let wasSeenUnmarked = false
   /**
-   * When the window should move to the read position. The value is `always` until the caller moves
-   * the window. After that, the window moves to the read position only while it is following new
-   * messages.
+   * When the window should move by itself to the first unread message.
+   *
+   * With `start: 'unread'`, the value is `always` until the caller moves the window. After that it
+   * is at most `atEnd`, which moves the window only while it is following new messages.
    */
   let seeksUnread: 'always' | 'atEnd' | 'never' = start === 'unread' ? 'always' : 'never'
 
   /**
-   * Returns where the window ends. If it would reach the newest message (`last`), it has no end, so
-   * that it follows new messages.
+   * Returns the seq before which the window ends. If the window would reach the newest message
+   * (`last`), returns Infinity, so that the window follows new messages.
    */
   function endAt(anchor: number, ahead: number, last: number): number {
     const until = runs.advance(anchor, ahead)
@@ -111,7 +115,7 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     }
   }
 
-  /** Like `nextPageToFetch`, but does not treat a skipped run as a gap. */
+  /** Like `nextPageToFetch`, but does not treat a skipped run of hidden messages as a gap. */
   function pageToFetch(
     conversation: Conversation,
     found: Message[],
@@ -157,8 +161,9 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
       seeksUnread
     ]
     if (!mustMove) return false
-    // A whole page had no unread message, for example because it is from before this user joined.
-    // Skip ahead, using the unread count to estimate where the unread messages begin.
+    // The read position has passed the whole window without finding an unread message, for example
+    // because those messages are from before this user joined. Skip ahead, using the unread count
+    // to estimate where the unread messages begin.
     if (isAfter && isComplete && position.seq === end)
       position.seq = Math.max(position.seq, last - unread - 2 * pageSize)
     const context = Math.max(isBefore ? stored.length : 0, Math.ceil(pageSize / 2))
@@ -205,8 +210,9 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     const conversation = row ?? newConversation(id, peer)
     if (!isCurrent) source.request({ kind: 'list', request: { kind: 'entry', id } })
     if (runs.invalidate(conversation)) return read(scans)
-    // A head may have skipped more messages than the window can hold. If the user has scrolled
-    // back, keep the window at their position instead of following the new messages.
+    // The node may have skipped a backlog that is larger than the window can hold, and sent only
+    // the latest seq (a head). If the user has scrolled back, keep the window at their position
+    // instead of following the new messages.
     const end = (stored.at(-1)?.seq ?? Infinity) + 1
     const isLeftBehind = keptFor(row) > maxMessages && conversation.last - end > pageSize
     if (until === Infinity && isLeftBehind && (await source.store.firstGap(id, end, end + 1))) {

@@ -110,7 +110,12 @@ function joinExactly(text: string): string {
     .join('\0')}\0`
 }
 
-/** Returns the tokens with a space around each, and a second space between words of the same kind of script. */
+/**
+ * Returns the tokens of `folded` as one string, with a space before and after each token.
+ *
+ * Where the text has a space between two words, the result has two spaces, provided that both words
+ * are in scripts that use spaces or both are in scripts that do not.
+ */
 function joinTokens(folded: string): string {
   let joined = ' '
   let wasUnspaced: boolean | undefined

@@ -39,8 +39,8 @@ export interface TokenRequest {
 }
 
 /**
- * A callback that gets credentials from the application's backend: a session that the backend
- * minted, or a JWT from its issuer.
+ * A callback that gets credentials from the application's backend. It returns either a session that
+ * the backend created, or a JWT from the application's token issuer.
  *
  * Return `null` if the user is no longer signed in to the application. If the callback throws, the
  * client tries again later.
@@ -96,7 +96,10 @@ export interface SendOptions {
   mentionAll?: boolean | undefined
   /** Describes a page that the text links to. `messages.previewLink` makes one. */
   linkPreview?: LinkPreview | undefined
-  /** Defaults to a random id. The cluster stores one message for each device and id. */
+  /**
+   * An id that makes sending idempotent: the cluster stores only one message for each device and
+   * id. Defaults to a random id.
+   */
   messageId?: string
 }
 
@@ -131,11 +134,13 @@ export interface MessageUpdate {
 }
 
 /**
- * Counts the unread messages that notify the user. A muted conversation adds none, and one with the
- * notification level `mentions` adds only its mentions.
+ * The unread totals, for a badge.
  *
- * `conversations` also counts the conversations that are marked as unread. If `capped` is set,
- * there may be more.
+ * `messages` counts the unread messages that notify the user. A muted conversation adds none, and
+ * one with the notification level `mentions` adds only its mentions.
+ *
+ * `conversations` counts the conversations that have such messages or are marked as unread. If
+ * `capped` is set, the real numbers may be higher.
  */
 export interface UnreadTotal {
   messages: number
@@ -148,7 +153,10 @@ export interface UnreadSnapshot extends UnreadTotal {
   loading: boolean
 }
 
-/** `after` is the `next` of the previous page. `limit` is at most 100, which is the default. */
+/**
+ * Selects a page of a thread. Pass the previous page's `next` as `after`. `limit` is at most 100,
+ * which is also the default.
+ */
 export interface ThreadPageOptions {
   after?: number | null | undefined
   limit?: number | undefined
@@ -478,7 +486,10 @@ export interface SearchOptions {
   after?: SearchCursor | undefined
 }
 
-/** Where a search continues. Its fields may change in any version. */
+/**
+ * The position at which a search continues. Treat it as opaque: its fields may change in any
+ * version.
+ */
 export interface SearchCursor {
   /** The oldest message that was returned. */
   last: Pick<Message, 'at' | 'conversation' | 'seq'>
@@ -559,7 +570,7 @@ export interface IdentityStatus {
  * approves.
  *
  * A user's first device is approved at once, and so is a device that unlocks the key backup. All
- * functions are bound.
+ * functions are bound, so they can be passed as callbacks.
  */
 export interface Identity extends Loadable<IdentityStatus> {
   /** Asks the cluster for this user's devices now. */
@@ -569,14 +580,23 @@ export interface Identity extends Loadable<IdentityStatus> {
    * `wrong_approval_code`, or with `device_not_approved` if this device is not approved itself.
    */
   approve(this: void, code: string): Promise<void>
-  /** Resolves once this device is approved. It asks the cluster every two seconds, so call it only while the code is shown. */
+  /**
+   * Resolves once this device is approved. It polls the cluster every two seconds, so call it only
+   * while the application is showing the approval code.
+   */
   approved(this: void, signal?: AbortSignal): Promise<void>
   /** Creates a new identity, in which only this device is approved. Contacts who verified this user are warned, and must verify again. */
   reset(this: void): Promise<void>
 }
 
 export interface KeyBackupStatus {
-  /** `none`: the user has no backup. `locked`: this device lacks its recovery key. `unknown`: the cluster has not answered yet. */
+  /**
+   * The state of the backup.
+   *
+   * - `none`: the user has no backup.
+   * - `locked`: the user has a backup, but this device lacks its recovery key.
+   * - `unknown`: the cluster has not answered yet.
+   */
   state: 'unknown' | 'none' | 'locked' | 'active'
   /** This device stopped using a backup, because another device replaced or deleted it. */
   stopped?: 'replaced' | 'deleted' | undefined
@@ -601,8 +621,11 @@ export interface KeyBackup extends Loadable<KeyBackupStatus> {
   /** Creates the backup and returns its recovery key, which is stored nowhere. Rejects with `conflict` if one exists. */
   create(this: void): Promise<string>
   /**
-   * Starts to restore the backup and to upload to it, in the background. Rejects with `invalid_request`
-   * for a malformed key, with `wrong_recovery_key`, or with `not_found` if there is no backup.
+   * Gives this device the backup's recovery key. The device then restores the backup and uploads to
+   * it, in the background.
+   *
+   * Rejects with `invalid_request` for a malformed key, with `wrong_recovery_key` for a wrong one,
+   * or with `not_found` if there is no backup.
    */
   unlock(this: void, recoveryKey: string): Promise<void>
   /** Resolves once no restore is running, or once the client is closed. */

@@ -91,8 +91,8 @@ async function collect(iterable) {
   return all
 }
 
-// There are two timeouts. This one reports which test hangs. The longer one in package.json ends
-// the process, which works even in an endless loop.
+// The suite has two timeouts. The one set here reports which test hangs. The longer one in
+// package.json ends the process, which works even if a test is in an endless loop.
 describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), 'synod-sdk-'))
@@ -581,7 +581,8 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       )
       laptop.inbox.markRead(last)
       await both('it is read', (row) => row.unread === 0 && !row.markedUnread)
-      // The call is queued in the storage, and outlives the client that made it.
+      // Call `markUnread` on a client that cannot reach a node. The call is queued in the storage,
+      // so it takes effect even after that client has been closed.
       await phone.close()
       phone = await createClient({ url: `https://127.0.0.1:${PORT_BASE + 9}`, storage })
       phone.inbox.markUnread(team).catch(() => {})
@@ -1002,8 +1003,8 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       client.conversations.subscribe(() => {})
       client.timeline(direct('lee')).subscribe(() => {})
       await client.send(direct('lee'), 'note to self')
-      // The encryption module's worker must not keep the process alive while it is idle, and must
-      // not let the process end early.
+      // Start the encryption module's worker. It must keep the process alive while it is busy, but
+      // not while it is idle.
       await client.encryption.enable(direct('lee-friend'))
       await client.send(direct('lee-friend'), 'sealed')
       const unanswered = client.send(direct('lee'), 'too late').catch((error) => error.code)

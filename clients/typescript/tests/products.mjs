@@ -127,8 +127,8 @@ export function testProducts({ launch, open, screenshot }) {
     await page.getByText('What would you like to know?').waitFor()
     assert.equal(await hasLoadedHighlighter(), false)
 
-    // A stored message is collapsed after 1,500 characters. The fourth table of this answer comes
-    // after that point.
+    // Check that a streamed answer is not collapsed. A stored message is collapsed after 1,500
+    // characters, and the fourth table of this answer comes after that point.
     await say(page, 'Something long, please')
     await partial.getByRole('heading', { name: 'Sorting a list' }).first().waitFor()
     const bubble = await partial.elementHandle()

@@ -12,7 +12,10 @@ export class Account {
     private readonly signOut: () => Promise<void>,
   ) {}
 
-  /** Changes the password and ends the user's other sessions. Rejects with `wrong_credentials`. */
+  /**
+   * Changes the password and ends the user's other sessions. Rejects with `wrong_credentials` if
+   * `oldPassword` is wrong.
+   */
   async changePassword(oldPassword: string, newPassword: string): Promise<void> {
     await this.context.rest.call('PUT', '/v1/users/me/password', { oldPassword, newPassword })
   }

@@ -6,8 +6,10 @@ import type { BlockList } from '../types.js'
 import type { ClientContext } from './context.js'
 
 /**
- * The users whom this user has blocked. The list that this device has stored can be observed, also
- * offline. The other calls reject while offline.
+ * The users whom this user has blocked.
+ *
+ * Subscribing gives the list as this device has stored it, and works offline. The other calls
+ * reject while offline.
  */
 export class Blocks extends LiveQuery<BlockList> {
   /** @internal */
@@ -26,7 +28,10 @@ export class Blocks extends LiveQuery<BlockList> {
     return this.#setBlocked(userId, false)
   }
 
-  /** Fetches the ids of the blocked users, which picks up the changes of other devices. */
+  /**
+   * Fetches the ids of the blocked users from the cluster. This picks up the changes that were made
+   * on the user's other devices.
+   */
   async fetch(): Promise<string[]> {
     const before = await this.context.store.list('blocked')
     const users = await this.context.rest.blockedUsers()

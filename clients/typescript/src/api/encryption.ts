@@ -49,16 +49,17 @@ export class Encryption {
     const conversation = this.context.conversationId(peer)
     requireEncryptionSupport()
     const me = this.context.requireUser()
-    // Store the request for encryption before making any network call. Otherwise a node could delay
-    // its response until the next message has been sent as plaintext.
+    // Store the request for encryption before making any network call, so that messages wait for
+    // keys from now on. Otherwise a node could delay its response until the application's next
+    // message had been sent as plaintext.
     const isNew = await this.context.store.requestEncryption(conversation, checkPeer(peer))
     try {
       await this.context.rest.checkCanEncrypt(conversation, peer, me)
       await this.callKeys('start')
     } catch (error) {
       if (!isNew || !(error instanceof SynodError)) throw error
-      // Ignore the error if the conversation has become encrypted meanwhile, through another member
-      // or this device's engine.
+      // Ignore the error if the conversation has become encrypted meanwhile. Another member may
+      // have turned encryption on, or this device's engine may have completed the request.
       if ((await this.context.store.conversation(conversation))?.encrypted) return
       await this.#cancelEncryption(conversation, encryptionRefused(error.problem))
       throw error
@@ -73,12 +74,12 @@ export class Encryption {
   }
 
   /**
-   * Withdraws a request for encryption that is still waiting or was refused, so that later messages
+   * Withdraws a request for encryption that is still pending or was refused, so that later messages
    * are sent unencrypted.
    *
-   * The messages that waited for the request fail with `encryption_cancelled`, since they were
-   * written to be encrypted. Call it only when the user asks. Rejects with `conflict` if the
-   * conversation is encrypted.
+   * Messages that were waiting for keys fail with `encryption_cancelled`, since they were meant to
+   * be encrypted. Call this only when the user asks for it. Rejects with `conflict` if the
+   * conversation is already encrypted.
    */
   async cancel(peer: Peer): Promise<void> {
     await this.#cancelEncryption(this.context.conversationId(peer), ENCRYPTION_CANCELLED)
@@ -127,10 +128,11 @@ export class Encryption {
   }
 
   /**
-   * Ends the warnings about the users in a conversation's `unapprovedDevices`, in all
-   * conversations. Call it only when the user asks.
+   * Dismisses the warnings about each user who has a device in this conversation's
+   * `unapprovedDevices`. Call it only when the user asks.
    *
-   * If a device still pauses a conversation, its warning is recorded again.
+   * The warnings about those users end in all conversations, not just this one. If one of the
+   * devices still pauses sending in a conversation, its warning is recorded again.
    */
   async dismissWarnings(peer: Peer): Promise<void> {
     const row = await this.context.store.conversation(this.context.conversationId(peer))

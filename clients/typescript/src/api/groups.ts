@@ -72,12 +72,15 @@ export class Groups {
     const path = `${groupPath(groupId)}/avatar`
     checkAvatar(image)
     await (image ? this.context.rest.putBlob(path, image) : this.context.rest.call('DELETE', path))
-    // Ignore a failure. The avatar has been changed regardless, and the frame that announces the
-    // change also updates the entry.
+    // Update the group's entry in the conversation list, and ignore a failure. The avatar has been
+    // changed regardless, and the entry is also updated when the node announces the change.
     await this.context.entries.refetch(this.context.conversationId(group(groupId))).catch(() => {})
   }
 
-  /** Adds users, 1,000 in each request. If it rejects, earlier requests have taken effect, and it is safe to repeat the call. */
+  /**
+   * Adds users to a group, in requests of up to 1,000 users each. If the call rejects, the requests
+   * before the failed one have taken effect. It is safe to repeat the call.
+   */
   async addMembers(groupId: string, members: string[]): Promise<void> {
     for (const batch of memberBatches(members))
       await this.context.rest.call('POST', `${groupPath(groupId)}/members`, { members: batch })

@@ -30,7 +30,10 @@ export class Inbox {
   /** @internal */
   constructor(private readonly context: ClientContext) {}
 
-  /** Returns a window on the conversations that match `filter`. It does nothing until it is subscribed to or loaded. */
+  /**
+   * Returns a live, paged view of the conversations that match `filter`. The view does nothing
+   * until it is subscribed to or loaded.
+   */
   list(filter: ConversationFilter = {}): ConversationWindow {
     return conversationWindow(this.context.source, filter)
   }
@@ -116,8 +119,8 @@ export class Inbox {
         for (const { id, last } of entries) this.markRead({ conversation: id, seq: last })
       },
     })
-    // Refresh this device's state now. A node does not report a device's own confirmations back to
-    // it, so no frame will announce the change.
+    // Refresh this device's state now. The node does not report a device's own read confirmations
+    // back to it, so no frame will announce that the conversations are now read.
     this.context.tabs.retryNow()
   }
 
@@ -129,7 +132,10 @@ export class Inbox {
     return this.#edit(peer, { kind: 'markedUnread', value: Boolean(marked) })
   }
 
-  /** Sets the conversation's `pinned`, which keeps it at the top of the list. `messages.pin` pins a message. */
+  /**
+   * Pins a conversation, which sets its `pinned` field and keeps it at the top of the list. To pin
+   * a message, use `messages.pin`.
+   */
   pin(peer: Peer): Promise<void> {
     return this.#edit(peer, { kind: 'pinned', value: true })
   }
@@ -172,8 +178,11 @@ export class Inbox {
   }
 
   /**
-   * Sets the `retention` in seconds; 0 keeps messages. In a group, only an owner may do this, and
-   * it also erases existing messages. In a direct conversation, it applies to later messages.
+   * Sets how long a conversation's messages are kept (its `retention`), in seconds. 0 keeps them
+   * forever.
+   *
+   * In a group, only an owner may do this, and it also erases existing messages. In a direct
+   * conversation, it applies to later messages.
    */
   async setRetention(peer: Peer, seconds: number): Promise<void> {
     const id = this.context.conversationId(peer)

@@ -41,7 +41,10 @@ export class Messages {
     private readonly files: Files,
   ) {}
 
-  /** Replaces the text of an own message. Like `delete`, `react` and `pin`, it is queued and resolves when acknowledged. */
+  /**
+   * Replaces the text of one of this user's messages. Like `delete`, `react` and `pin`, the call is
+   * queued, and resolves when the cluster has acknowledged it.
+   */
   edit(message: MessageRef, text: string): Promise<void> {
     return this.#change(message, 'edit', text)
   }
@@ -101,8 +104,10 @@ export class Messages {
   }
 
   /**
-   * Replaces the text, `custom` or `mentions` of an own message. Unlike `edit`, it is not queued, and
-   * rejects while offline. In an encrypted conversation it sends nothing, and rejects with `encrypted_only`.
+   * Replaces the text, `custom` or `mentions` of one of this user's messages. Unlike `edit`, the
+   * call is not queued, and rejects while offline.
+   *
+   * In an encrypted conversation it sends nothing, and rejects with `encrypted_only`.
    */
   async update(message: MessageRef, { text, custom, mentions }: MessageUpdate): Promise<void> {
     const body = {
@@ -201,8 +206,10 @@ export class Messages {
   }
 
   /**
-   * Asks the cluster for a page of the thread that `root` starts, without storing it. In an
-   * encrypted conversation, use `client.thread` instead, since only that has the messages.
+   * Asks the cluster for a page of the thread that `root` starts, without storing it.
+   *
+   * In an encrypted conversation, the cluster cannot see which messages belong to a thread, so use
+   * `client.thread` instead.
    */
   async listThread(
     { conversation, seq }: MessageRef,

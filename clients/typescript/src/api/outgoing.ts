@@ -11,8 +11,8 @@ export const ENCRYPTION_CANCELLED = localProblem(
 )
 
 /**
- * Throws if a request for encryption has ended without success between the states `before` and
- * `now`.
+ * Throws if a request to encrypt the conversation was refused or cancelled between the states
+ * `before` and `now`.
  *
  * Streaming and forwarding take a while before they queue their message. If the request ended in
  * that time, the content may have been meant to be encrypted, and must not be sent as plaintext.

@@ -1,7 +1,7 @@
 // `client.keyBackup`: the calls and the status of the key backup.
 //
-// The calls work in any tab. That tab stores the backup's keys, and the leader tab then does the
-// uploading and restoring (sync.ts).
+// The calls work in any tab. The calling tab stores the backup's keys, and the leader tab then does
+// the uploading and restoring (sync.ts).
 
 import { localProblem, SynodError } from '../errors.js'
 import type { CallKeys } from '../keys/calls.js'
@@ -85,8 +85,9 @@ export function keyBackup({
     if (!user) return { ...toStatus(undefined), loading: false }
     const { wasAnswered } = due
     const state = await store.progress()
-    // Also refresh if the stored state has disappeared. Signing out erases it, and the same user
-    // may sign in again at once.
+    // Fetch the status from the cluster if the user has changed or a refresh is due. Also fetch it
+    // if the stored state has disappeared: signing out erases that state, and the same user may
+    // sign in again at once.
     if (user !== due.user || Date.now() >= due.at || (wasAnswered && !state)) {
       due = { user, at: Date.now() + REFRESH_RETRY_MS, wasAnswered: false }
       refresh().catch((error: unknown) => {
@@ -138,8 +139,9 @@ export function keyBackup({
     const user = requireUser()
     const recoveryKey = await call('newRecoveryKey')
     const keys = await call('deriveBackupKeys', recoveryKey)
-    // Create the backup before storing its keys. If the request fails, the user never gets the
-    // recovery key, and this device must not rely on such a backup.
+    // Create the backup in the cluster before storing its keys on this device. A request that fails
+    // may still have created the backup, but the user never gets its recovery key, so this device
+    // must not start using it.
     await api.create(keys.keyId, replaces).catch((error: unknown) => {
       due.at = 0 // Another device has created a backup, or the request took effect after all.
       onChanged()

@@ -26,10 +26,12 @@ export interface BackupKeys {
 /**
  * The progress of a restore, which has two phases.
  *
- * The phase `entries` downloads the entries, and continues after the entry id `after`. The phase
- * `history` fetches the messages that the entries belong to. It goes through the stored plaintexts
- * backwards, and continues below the store key `before`. Each phase adds the number of entries to
- * `done`.
+ * The phase `entries` downloads the backup's entries. It resumes after the entry id `after`.
+ *
+ * The phase `history` fetches the messages that those entries belong to. It goes through the stored
+ * plaintexts in descending order of store key, and resumes below the key `before`.
+ *
+ * Each phase adds the number of entries to `done`.
  */
 export type Restore = { done: number; total: number } & (
   { phase: 'entries'; after: string } | { phase: 'history'; before: string }
@@ -50,8 +52,8 @@ export interface ActiveBackup {
   undecrypted: number
   restore?: Restore | undefined
   /**
-   * A store key. The plaintexts below it were stored before this device started using the backup,
-   * and are not queued for upload yet.
+   * How far the plaintexts from before this device used the backup have been queued for upload.
+   * Those with a store key below this one are not queued yet.
    */
   backlogBefore?: string | undefined
   /** Why the last attempt failed. */

@@ -1,8 +1,8 @@
-// The transactions of the key backup. Each step of an upload or a restore is stored together with
-// its cursor, so any tab can continue after a page closes.
+// The store transactions of the key backup. Each step of an upload or a restore is stored together
+// with the position reached, so any tab can continue after a page closes.
 //
-// A step names the backup that it belongs to, and has no effect once the user has signed out or
-// another tab has replaced that backup.
+// Each step is given the key id of the backup that it belongs to. It has no effect if the user has
+// signed out since, or if another tab has replaced that backup.
 
 import type { Problem } from '../errors.js'
 import type { ConversationId } from '../ids.js'
@@ -62,7 +62,10 @@ export class BackupStore {
     return this.run('read', (tx) => tx.meta.get('backup'))
   }
 
-  /** Like `state`, but `pending` includes the identities, which the encryption module queues itself. */
+  /**
+   * Like `state`, but `pending` also counts the identities that are waiting for upload. The
+   * encryption module keeps those in a queue of its own.
+   */
   progress(): Promise<BackupState | undefined> {
     return this.run('read', async (tx) => {
       const state = await tx.meta.get('backup')
@@ -111,8 +114,10 @@ export class BackupStore {
   }
 
   /**
-   * Records which backup the cluster has. `local` is the backup whose keys this device had when it
-   * asked the cluster.
+   * Records that the cluster's current backup is `remote`.
+   *
+   * `local` is the backup whose keys this device had when it asked the cluster. If the device has
+   * switched to another backup since, the answer is ignored.
    */
   observe(user: string, local: string | undefined, remote: string | undefined): Promise<void> {
     return this.run('write', async (tx) => {
@@ -244,7 +249,10 @@ export class BackupStore {
     })
   }
 
-  /** Stores the history that was fetched for `wanted`. If it is empty, the restore skips the conversation. */
+  /**
+   * Stores the messages that a restore fetched for the position `wanted`. If there are none, the
+   * restore skips the rest of that conversation.
+   */
   addHistory(keyId: string, me: string, wanted: Position, messages: Message[]): Promise<void> {
     return this.#step(keyId, async (tx) => {
       // Skip unencrypted messages, because they must pass the engine's check before they are
@@ -323,8 +331,9 @@ async function addPlaintext(
     tx.conversations.get(conversation),
     tx.backupQueue.get(`delete ${id}`),
   ])
-  // Delete the backup entry if its message was deleted or has expired. A stored relation (an edit
-  // or reaction) without a plaintext counts too, because that means that its target is gone.
+  // Delete the backup entry if its message was deleted or has expired. Also delete it if the
+  // message is a stored edit or reaction that has no plaintext, because that means that its target
+  // message is gone.
   if (
     deletion ||
     message?.deleted ||

@@ -21,7 +21,9 @@ import type { BackupStore, Download } from './store.js'
 
 /** Delay after a change, so that a burst of messages takes one request. */
 const DEBOUNCE_MS = 1_000
-/** This many identities fit in one request, even with the longest user ids. */
+/**
+ * The maximum number of identities in one request. This many fit even with the longest user ids.
+ */
 const IDENTITIES_PER_REQUEST = BATCH_ENTRIES_MAX / 2
 const BACKOFF_INITIAL_MS = 2_000
 /**
@@ -163,9 +165,9 @@ export class BackupSync {
   }
 
   #resetBackoffs({ keys: { keyId }, undecrypted, restored }: ActiveBackup): void {
-    // Restart the backoff of lookups for a new backup, or when a message could not be decrypted or
-    // was restored. A restored message suggests that another device is uploading, so more entries
-    // may follow.
+    // Reset the backoff for looking up undecrypted messages if the backup is new, or if another
+    // message has failed to decrypt or was restored. A restored message suggests that another
+    // device is uploading, so more entries may follow.
     if (keyId !== this.#keyId || undecrypted + restored !== this.#lookupCause)
       this.#lookup = new Backoff()
     this.#lookupCause = undecrypted + restored
@@ -286,7 +288,7 @@ export class BackupSync {
     return true
   }
 
-  /** Returns false if the cluster refused the entries, which delays further uploads. */
+  /** Uploads entries. If the cluster refuses them, delays further uploads and returns false. */
   async #put({ keyId }: BackupKeys, entries: BackupEntry[]): Promise<boolean> {
     try {
       if (entries.length > 0) await this.#api.update(keyId, entries, [])
@@ -300,7 +302,10 @@ export class BackupSync {
     return true
   }
 
-  /** Looks for entries that other devices have uploaded since the restore, for one range of undecrypted messages. */
+  /**
+   * Takes the next range of messages that this device could not decrypt, and looks for their
+   * entries in the backup. Other devices may have uploaded them since the restore.
+   */
   async #lookUp(keys: BackupKeys): Promise<void> {
     const range = await this.store.nextUndecrypted(this.#lookupBefore)
     if (!range) {

@@ -159,9 +159,10 @@ async function untilInterrupted(
   const isStarved = () =>
     element.seeking || (isPlaying && element.readyState < element.HAVE_FUTURE_DATA)
   for (;;) {
-    // While the element is waiting for data, check regularly whether the client has moved to
-    // another node. If the node that serves the file has died, the browser would keep retrying it
-    // for half a minute. The client moves to another node at some point during that time.
+    // While the element is waiting for data, wake up regularly to check whether the client has
+    // moved to another node. If the node that serves the file has died, the browser would keep
+    // retrying it for half a minute. The client moves to another node before that ends, so the
+    // check lets playback recover sooner.
     const event = await nextEvent(
       element,
       ['error', 'seeking', 'waiting', 'play', 'pause'],

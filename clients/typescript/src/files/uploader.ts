@@ -94,8 +94,8 @@ export class Uploader {
         progress: { messageId: id, fraction: fraction || 0, fileIndex: index, fileFraction },
       })
     }
-    // An interrupted upload is resumed only if it would use the same key as before, or no key both
-    // times.
+    // Resume an interrupted upload only if its encryption is unchanged: either it uses the same key
+    // as before, or it was and still is unencrypted.
     const key = isEncrypted ? file.upload?.key || generateFileKey() : ''
     let at = file.upload?.key === key ? file.upload.at : undefined
     try {

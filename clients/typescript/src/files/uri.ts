@@ -32,7 +32,10 @@ export function validMediaInfo({ width, height, durationMs, voice }: MediaInfo):
   return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined))
 }
 
-/** Returns the description in an attachment's URI. Numbers are positive integers, or absent. */
+/**
+ * Returns the dimensions and duration that an attachment's URI carries. Each number is either a
+ * positive integer or absent.
+ */
 export function mediaInfo(uri: string): MediaInfo {
   const { width, height, durationMs, voice } = Object.fromEntries(parameters(uri))
   return validMediaInfo({
@@ -53,7 +56,10 @@ export function isEncryptedFile(uri: string): boolean {
   return fileKey(uri) !== ''
 }
 
-/** Appends the key, unless it is empty, and the description to an asset's path. */
+/**
+ * Builds an attachment's URI from an asset's path. The fragment gets `key`, unless it is empty, and
+ * the valid fields of `info`.
+ */
 export function attachmentUri(path: string, key: string, info: MediaInfo): string {
   const fields = Object.entries({ ...(key && { key }), ...validMediaInfo(info) }).map(
     ([name, value]) => `${name}=${value}`,

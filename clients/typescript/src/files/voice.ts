@@ -20,7 +20,10 @@ const DURATION_MS_MAX = 60 * 60_000
 export interface VoiceRecording {
   /** The time recorded so far. It stops growing after an hour, or when the microphone is lost. */
   readonly elapsedMs: number
-  /** Releases the microphone and returns the note, for `SendOptions.files`; undefined if nothing was recorded. */
+  /**
+   * Stops recording, releases the microphone, and returns the voice note as a file for
+   * `SendOptions.files`. Returns undefined if nothing was recorded.
+   */
   finish(): Promise<FileToSend | undefined>
   /** Releases the microphone. */
   cancel(): void

@@ -56,7 +56,10 @@ interface Element {
   body: number
   end: number
 }
-/** `keyTime` is the time of the first key frame of the indexed track. */
+/**
+ * A WebM cluster, which is a group of consecutive blocks. `keyTime` is the time of its first key
+ * frame in the track that is indexed.
+ */
 interface Cluster {
   body: number
   end: number
@@ -195,7 +198,10 @@ class ElementReader {
     return this.#count >= ELEMENTS_MAX
   }
 
-  /** Lists the elements in a range, up to the first that is cut off. A cluster is followed by its children. */
+  /**
+   * Lists the elements in a range of bytes, and stops at the first element that is cut off. For a
+   * cluster, it yields the cluster and then each of its children.
+   */
   *elements(from: number, to: number): Generator<Element> {
     for (
       let element = readElement(this.bytes, from);

@@ -219,7 +219,10 @@ export const streams: FuzzTarget<{ frameBytes: number; chunkBytes: number }> = {
 
 /** A live recording with one audio track. */
 const WEBM_HEAD = '1a45dfa380' + '18538067ff' + '1654ae6b88ae86d78102838102' + '1f43b675ffe78100'
-/** A cluster with a block, an empty cluster, a block, a block group, padding, and segment information. */
+/**
+ * WebM elements for building inputs, in this order: a cluster with a block, an empty cluster, a
+ * block, a block group, padding, and segment information.
+ */
 const WEBM_ELEMENTS = [
   '1f43b675ffa38482000000',
   '1f43b675ff',

@@ -82,7 +82,9 @@ function hostileObject(random: Random): string {
   ])
 }
 
-/** Returns `valid` as JSON, with about one value in `rarity` replaced. */
+/**
+ * Serializes `valid` as JSON, with about one in every `rarity` values replaced by a hostile one.
+ */
 export function hostileJson(random: Random, valid: unknown, rarity: number): string {
   const child = (value: unknown) => hostileJson(random, value, rarity)
   if (random.oneIn(rarity)) {

@@ -1,13 +1,14 @@
 // Test support: recorded attacks on an MLS implementation. Each attack consists of the first
 // entries of a conversation's log.
 //
-// Hostile input gets past the first checks only if it is correctly signed, and the encryption
-// module refuses to sign anything invalid. So attacks.json.br was recorded once, with
-// src/keys/attacker.ts of version 0.2.0, which acted as a member who signs whatever it likes.
+// The attacks are recorded because the tests cannot generate them. Hostile input gets past the
+// first checks only if it is correctly signed, and the encryption module refuses to sign anything
+// invalid. So attacks.json.br was recorded once, with src/keys/attacker.ts of version 0.2.0, which
+// acted as a member who signs whatever it likes.
 //
 // The file is JSON, compressed with Brotli. It includes the secrets of the victim, which is a
-// device that runs the module. The Welcomes are encrypted to the victim's key package. The victim's
-// keys protect nothing else.
+// device that runs the module, because the Welcomes are encrypted to the victim's key package. The
+// victim's keys protect nothing else.
 
 import assert from 'node:assert/strict'
 import { createCipheriv } from 'node:crypto'
@@ -78,8 +79,8 @@ export function unpack({ welcomeTail, ...sealed }: Entry): EncryptedPayload {
 }
 
 /**
- * Sets up an attack. Returns the victim, a device of Anna's, with a log in which Ben has sent her
- * the attack's entries through a node that checks nothing.
+ * Sets up an attack, and returns the victim and the conversation's log. The victim is one of Anna's
+ * devices. In the log, Ben has sent her the attack's entries through a node that checks nothing.
  */
 export async function newScene({ entries, published = [] }: Attack) {
   const log = directCluster()

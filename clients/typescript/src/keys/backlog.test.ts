@@ -12,8 +12,8 @@ import { Keys } from './keys.js'
 const BACKLOG = [...'abcdefgh']
 
 /**
- * Leaves a backlog for Anna. Decrypting each message takes her a whole turn (`TURN_MS`).
- * `meanwhile` runs while she decrypts the second message.
+ * Has Ben send a backlog of messages while Anna's client is closed. Decrypting each of them will
+ * take her a whole turn (`TURN_MS`). `meanwhile` runs while she decrypts the second message.
  */
 async function prepareBacklog(meanwhile = async (_: Client) => {}) {
   const storage = memoryStorage()

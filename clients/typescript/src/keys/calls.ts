@@ -1,4 +1,4 @@
-// The calls that a user's action or the key backup makes to the encryption module.
+// Queues the calls to the encryption module that come from a user's action or from the key backup.
 //
 // Only the leader tab has the module. That tab runs each call as part of one of the engine's
 // batches, and answers the call once the batch is stored.

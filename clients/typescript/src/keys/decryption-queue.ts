@@ -18,8 +18,8 @@ export const TURN_MS = 200
 /**
  * The queue's memory budget.
  *
- * A sender can always have one frame in the queue. More frames are accepted only while that
- * sender's queued frames take fewer bytes than are still free in the budget.
+ * A sender can always have one frame in the queue. A further frame is accepted only if the size of
+ * that sender's queued frames is less than the part of the budget that is still free.
  */
 export const QUEUE_BYTES_MAX = 64 << 20
 /** Estimated memory of a decoded frame, apart from its content. */
@@ -54,8 +54,7 @@ export class DecryptionQueue {
   readonly #spent = new Map<string, number>()
 
   /**
-   * `onDelayed` is called when a conversation starts to queue, with its first message that has to
-   * wait.
+   * `onDelayed` is called with the first message of a conversation that has to wait in the queue.
    *
    * While `canDecrypt` returns false, every encrypted message has to wait, and the caller must not
    * call `takeTurn`.
@@ -81,8 +80,11 @@ export class DecryptionQueue {
   }
 
   /**
-   * Whether the next frames to handle in some conversation are ones that were dropped because the
-   * queue was full. The node only delivers them again on a new connection.
+   * Whether the client must reconnect to recover frames that were dropped because the queue was
+   * full. The node only delivers them again on a new connection.
+   *
+   * This becomes true once a conversation with a dropped frame has no frames left in the queue, and
+   * neither has the sender of that frame.
    */
   get needsRedelivery(): boolean {
     return [...this.#overflowed].some(
@@ -102,7 +104,10 @@ export class DecryptionQueue {
     this.#bytes = 0
   }
 
-  /** Decrypts the part of an incoming frame that need not wait, and queues the rest. */
+  /**
+   * Handles an incoming frame. Its messages and changes that have to wait are queued. Returns a
+   * frame with the others, decrypted.
+   */
   async admit(frame: ServerFrame, decrypt: Decrypt): Promise<ServerFrame> {
     switch (frame.type) {
       case 'deliver':

@@ -104,7 +104,10 @@ export class FakeCluster {
     return this.messages.length
   }
 
-  /** Alters the last message, a handshake, as its sender could have. */
+  /**
+   * Applies `alter` to the last message of the log, which must be a handshake. This simulates a
+   * malicious sender.
+   */
   tamper(alter: (handshake: Handshake, previous: Handshake) => void): void {
     const [previous, last] = this.messages
       .flatMap((message) => message.sealed?.handshake ?? [])
@@ -136,7 +139,8 @@ export class FakeCluster {
       this.packages.set(`${device.user}/${device.device}`, request.package)
       return { kind: 'published' }
     }
-    // A `TestDevice` never sees a list of devices, so it has no identity and nobody approves it.
+    // Refuse every request for a list of devices. A `TestDevice` therefore never gets an identity,
+    // and nobody approves it.
     if (request.kind === 'devices' || !this.members.includes(device.user))
       return { kind: 'refused' }
     if (request.kind === 'groupInfo')

@@ -32,8 +32,8 @@ export class FakeNode {
   /**
    * Whether the node answers requests for a single entry of the conversation list.
    *
-   * A consumer needs these answers. The drawback is that a client may then get an entry before the
-   * delivery of a message that the entry already includes.
+   * Tests of `client.consume` need these answers. The drawback is that a client may then fetch an
+   * entry that already includes a message which the node has not delivered yet.
    */
   servesEntries = false
   /** The cluster's encryption policy, as the node reports it in the welcome frame. */

@@ -8,9 +8,10 @@ import { openDevice, type Device } from './module.js'
 import type { KeyStore } from './store.js'
 
 /**
- * The most conversations that one batch passes to the module during a review, which reports the
- * status of every encrypted conversation. Each conversation costs a store read, and maybe an MLS
- * commit.
+ * The most conversations that one batch passes to the module during a review. A review is a pass
+ * over all encrypted conversations, in which the module reports the status of each.
+ *
+ * Each conversation costs a store read, and maybe an MLS commit.
  */
 const REVIEW_STEP = 8
 /**
@@ -76,7 +77,9 @@ export class Keyring {
     return this.#last?.isPublished
   }
 
-  /** Starts loading the module in the background, unless that has happened. */
+  /**
+   * Starts loading the encryption module in the background, unless it is already loading or loaded.
+   */
   load(): void {
     if (this.isWanted || this.#isClosed) return
     this.#isLoading = true

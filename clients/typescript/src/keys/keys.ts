@@ -1,10 +1,10 @@
 // Connects the engine to end-to-end encryption. The encryption rules themselves are in the Rust
 // crate clients/e2ee, which runs as a WebAssembly module in a worker (decision 31).
 //
-// That module loads late, or never. So this class makes the one decision that cannot wait for it:
-// whether a conversation is known to be encrypted. Messages of a plaintext conversation are sent
-// and shown without the module. Messages of an encrypted conversation wait until the module has
-// loaded.
+// That module is loaded on demand, so it may become available late or never. This class therefore
+// makes the one decision that cannot wait for the module: whether a conversation is known to be
+// encrypted. Messages of a plaintext conversation are sent and shown without the module. Messages
+// of an encrypted conversation wait until the module has loaded.
 //
 // The engine works in batches. It calls `begin`, then any other methods, then `finish`. It stores
 // the result of `finish` before it sends or shows anything. If a batch fails, the engine closes
@@ -32,8 +32,8 @@ import type { ConversationKeys, EncryptionRequest, KeyStore, KeysUpdate } from '
 /** The most rows of the `keys` table that stay in memory between batches. */
 const CACHED_ROWS_MAX = 1_000
 /**
- * The most membership changes that are queued for the module. The module learns of any further
- * changes from the cluster's refusals.
+ * The most membership changes that are queued while the module has not loaded. Further changes are
+ * dropped. The module finds out about those when the cluster refuses a message.
  */
 const WAITING_CHANGES_MAX = 10_000
 
@@ -297,7 +297,11 @@ export class Keys {
     return status.canSend ? status.state === 'joined' : undefined
   }
 
-  /** Whether a file must be encrypted. Undefined while the conversation has no keys and allows no plaintext. */
+  /**
+   * Whether a file for this conversation must be encrypted. Undefined if that cannot be decided
+   * yet, because this device has no keys for the conversation but may not send plaintext to it
+   * either.
+   */
   encryptsFiles(id: ConversationId): boolean | undefined {
     return this.hasKeys(id) ? true : this.#encrypts(id)
   }
@@ -349,7 +353,9 @@ export class Keys {
     const empty = withoutContent(message)
     await this.#markEncrypted(id, message.seq)
     if (!this.keyring.isReady) {
-      // This device has never had keys, so nothing can have been encrypted for it.
+      // The module is not loaded. An encrypted message only gets here without the module if this
+      // device has never had keys, so the message cannot have been encrypted for it. Start joining
+      // the conversation, and return the message without content.
       const isFromPeer = peer.kind === 'direct' && sender !== this.me.user
       await this.joinListed([{ id, peer: isFromPeer ? { kind: 'direct', name: sender } : peer }])
       return empty
@@ -383,9 +389,10 @@ export class Keys {
   }
 
   /**
-   * Removes the ciphertext from the messages of a history page. They cannot be decrypted here,
-   * because they arrive out of order. If this device can read one of them, it has already stored
-   * the content.
+   * Removes the ciphertext from the messages of a history page.
+   *
+   * Messages must be decrypted in order, and history pages arrive out of order, so they cannot be
+   * decrypted here. If this device can read one of them, it has already stored the content.
    */
   async sanitizeHistory(messages: Message[]): Promise<Message[]> {
     await this.#readRows(messages.map(({ conversation }) => conversation))
@@ -458,8 +465,8 @@ export class Keys {
   }
 
   /**
-   * Handles the refusal of a message. Without `conversation`, the refusal is permanent. With it,
-   * the message was refused only because of that conversation's keys.
+   * Handles the cluster's refusal of a message. If `conversation` is given, the message was refused
+   * only because of that conversation's keys. Otherwise the refusal is permanent.
    */
   async onRefused(
     id: string,
@@ -550,8 +557,10 @@ export class Keys {
   }
 
   /**
-   * Requests a review if the trust warnings have changed. A warning is about a user, so it affects
-   * every conversation with that user. The review reports the new status of each conversation.
+   * If the warnings about unapproved devices have changed, asks the module to report the status of
+   * every encrypted conversation again (a review).
+   *
+   * A warning is about a user, so it affects every conversation with that user.
    */
   #onWarnings(warnings: string): void {
     if ((this.#reportedWarnings ?? warnings) !== warnings) this.keyring.requestReview()

@@ -92,7 +92,8 @@ test('while the module fails to load, plain chat works and encrypted messages wa
     code: 'crypto_unavailable',
   })
 
-  // A call that needs the module tries again, as does the next connection.
+  // A call that needs the module makes the client try to load it again. A new connection would do
+  // so too.
   started.mockRestore()
   await back.identity.refresh()
   await eventually(() => texts(back)).toEqual(['first', 'secret', 'answer'])

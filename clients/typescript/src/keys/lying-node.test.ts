@@ -95,7 +95,9 @@ test('an old message is not shown again after a replay of the first handshake', 
   const [welcome, old] = node.log.messages as [Message, Message]
   const received: string[] = []
   ben.on('message', ({ message }) => received.push(message.text))
-  // The first entry makes the device believe that it has missed a handshake and lost its group.
+  // The node replays an old Welcome and an old message. It first sends a message from a future
+  // epoch, so that the device believes that it has missed a handshake and is no longer in the MLS
+  // group.
   const future = { epoch: 9, message: Uint8Array.of(1) }
   const replay = [{ ...old, messageId: 'future', silent: true, sealed: future }, welcome, old]
   node.isRestDown = true

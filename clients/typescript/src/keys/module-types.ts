@@ -131,8 +131,9 @@ export interface BackupMessage {
 
 export interface RestoredMessage extends BackupMessage {
   /**
-   * The name of an empty secret that the caller must store together with the message. That secret
-   * prevents the message's ciphertext from being accepted later as a new message.
+   * The name of a secret with an empty value, which the caller must store together with the
+   * message. It marks the message as shown, so that its ciphertext is not accepted later as a new
+   * message.
    */
   shownName: string
 }

@@ -10,8 +10,8 @@ import type { KeyResponse } from './requests.js'
 const BACKOFF_INITIAL_MS = 100
 const BACKOFF_MS_MAX = 5_000
 /**
- * The delay before a refused check is repeated. The check must be repeated because a user who may
- * not see a conversation can be added to it later without any notification.
+ * The delay before a check that the cluster refused is repeated. The user may not be allowed to see
+ * the conversation now, but can be added to it later without any notification.
  */
 const REFUSED_RETRY_DELAY_MS = 60_000
 

@@ -7,7 +7,10 @@ export type KeyRequest =
   | { kind: 'publish'; package: Uint8Array }
   /** Fetch the conversation's epoch and GroupInfo. */
   | { kind: 'groupInfo'; id: ConversationId }
-  /** Fetch the members and their key packages; `of` limits whose packages are fetched. */
+  /**
+   * Fetch the members and their key packages. If `of` is set, only the key packages of those users
+   * are fetched.
+   */
   | { kind: 'roster'; id: ConversationId; peer: Peer | undefined; of?: string[] | undefined }
   /** Fetch a user's key packages. With `needsIdentity`, also ask the key backup for their identity. */
   | { kind: 'devices'; user: string; needsIdentity: boolean }

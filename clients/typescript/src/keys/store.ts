@@ -151,17 +151,18 @@ export class KeyStore {
   }
 
   /**
-   * Returns the pending encryption requests. Call this after `Store.outbox`. Then the result
-   * includes every request that was made before any of the messages read from the outbox was
-   * queued.
+   * Returns the pending requests to turn encryption on.
+   *
+   * Call this after `Store.outbox`, not before. If the user requested encryption and then queued a
+   * message, that order ensures that the caller never sees the message without the request.
    */
   async requests(): Promise<EncryptionRequest[]> {
     return (await this.run('read', (tx) => tx.meta.get('encryptionRequests'))) ?? []
   }
 
   /**
-   * Returns up to `count` encrypted conversations whose ids are below `before`, in descending
-   * order.
+   * Returns up to `count` encrypted conversations whose status the encryption module should report
+   * again. Their ids are below `before`, in descending order.
    *
    * Unless `all` is set, a conversation is left out if this device has its keys and it has neither
    * a verified member nor a warning.

@@ -94,8 +94,9 @@ export class Verifier {
   }
 
   /**
-   * Waits until the cluster has this device's newest key package, which is how a change is
-   * published. Then refreshes the list of this user's devices.
+   * Waits until the cluster has this device's newest key package, through which the device
+   * publishes any change to its identity or approvals. Then refreshes the list of this user's
+   * devices.
    */
   async #waitUntilPublished(): Promise<void> {
     const deadline = Date.now() + PUBLISH_TIMEOUT_MS

@@ -91,8 +91,8 @@ export async function convertOldKeys(tx: Tables, me: string): Promise<void> {
   // identities the backup lacks.
   for (const { id } of await tx.backupQueue.getAll({ from: 'put ', to: 'put!' }))
     if (!id.startsWith('m/')) await unqueuePut(tx, id)
-  // Drop the stored encryption requests that have already been granted. Most were granted long ago,
-  // and the module would mistake them for new requests.
+  // Drop the stored requests for encryption of conversations that are already encrypted. Most of
+  // those requests were fulfilled long ago, and the module would mistake them for new ones.
   const granted = new Set(old.conversations.map(([id]) => id))
   const requests = (await tx.meta.get('encryptionRequests')) ?? []
   await Promise.all([

@@ -30,8 +30,8 @@ export function toRequest(edit: EntryEdit): [string, string, object?] {
   if (edit.kind !== 'notifications')
     return [edit.value ? 'PUT' : 'DELETE', `${path}/${FLAG_PATHS[edit.kind]}`]
   if (edit.value === 'mentions') return ['PUT', `${path}/notifications`, { level: edit.value }]
-  // Use the mute route for the two other notification levels, because a node of version 0.2
-  // supports them only as muted and unmuted.
+  // Set the levels `all` and `none` through the mute route. A node of version 0.2 has no
+  // notification levels, and only supports unmuted and muted.
   return [edit.value === 'none' ? 'PUT' : 'DELETE', `${path}/mute`]
 }
 

@@ -23,14 +23,17 @@ const withPrefix = (prefix: string, from = ''): KeyRange => ({
 const tagPrefix = (tag: string | undefined) =>
   tag === undefined ? '' : `tag/${toHex(new TextEncoder().encode(tag))}/`
 
-/** The groups with a retention period. The shortest period has the highest key. */
+/**
+ * The key range of the groups that have a retention period. The shortest period has the highest
+ * key.
+ */
 export const EXPIRING = withPrefix('expiring')
 /** The conversations whose read cursor is ahead of the cluster's. */
 export const UNCONFIRMED = withPrefix('unconfirmed')
 
 /**
- * The encrypted conversations with unread mentions. The cluster cannot see those mentions, so this
- * device has to count them for the unread total.
+ * The key range of the encrypted conversations that have unread mentions. The cluster cannot see
+ * those mentions, so this device has to count them for the unread total.
  */
 export const ENCRYPTED_MENTIONS = withPrefix('mentioned')
 
@@ -42,10 +45,10 @@ export function hasDraft({ draft, draftFiles }: Conversation): boolean {
 /**
  * Returns the index keys of a conversation.
  *
- * Each combination of values of the filter fields has its own key range, ordered by activity, and a
- * conversation is in only one of these ranges. A new message therefore moves only one key, however
- * many filters match the conversation. Each tag has its own set of such ranges, so a conversation
- * has one more key for each of its tags.
+ * The filter fields, such as `pinned` and `archived`, are booleans. Each combination of their
+ * values has its own key range, ordered by activity, and a conversation is in only one of these
+ * ranges. A new message therefore moves only one key, however many filters match the conversation.
+ * Each tag has its own set of such ranges, so a conversation has one more key for each of its tags.
  */
 export function indexKeys(row: Conversation | undefined): string[] {
   if (!row || row.left) return []

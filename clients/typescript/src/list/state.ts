@@ -43,8 +43,8 @@ export interface ListState {
   /** Entries that a page lacked because their shard was unavailable. */
   missing: ConversationId[]
   /**
-   * The most recent ids for which an entry was requested, but that are neither stored nor in the
-   * cluster's list.
+   * The ids of conversations that were recently looked up but turned out to be neither stored nor
+   * in the cluster's list.
    */
   absent: ConversationId[]
 }
@@ -74,8 +74,8 @@ export function isLoaded({ cursors }: ListState): boolean {
 }
 
 /**
- * Returns the cursor of a filter. The part of the list that is stored without a filter counts as
- * stored for every filter.
+ * Returns how far the list is stored for `filter`. The pages that were fetched without a filter
+ * count too, because they contain the matching conversations of every filter.
  */
 export function cursorOf({ cursors }: ListState, filter: ConversationFilter): ListCursor {
   const all = cursors[''] ?? START

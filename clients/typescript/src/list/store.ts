@@ -42,8 +42,8 @@ export async function readState(tx: Tables): Promise<ListState> {
 }
 
 /**
- * Reads the `limit` highest index keys of each range. Of the conversations that those keys point
- * to, returns the `limit` most recently active.
+ * Returns the `limit` most recently active conversations in the given ranges of index keys. It
+ * reads only the `limit` highest keys of each range.
  */
 export async function readIndexed(
   tx: Tables,
@@ -105,7 +105,8 @@ function advanceState(
     ...list,
     cursors,
     missing: missing.slice(0, IDS_MAX),
-    // If some missing ids had to be dropped, clear the token, so that the list is loaded again.
+    // If `missing` is too long to store in full, the client can no longer fetch all of those
+    // entries individually. Clear the token, so that the list is loaded again.
     token: missing.length > IDS_MAX ? '' : (token ?? list.token),
   }
 }
@@ -129,9 +130,9 @@ async function mergeEntry(
     (listed.encrypted || old?.encrypted || old?.encryptionRequested)
   const isCleared = checked && checked.seq <= (old?.clearedUpTo ?? 0)
   const preview = isForged || isCleared ? undefined : checked
-  // If the list's copy of the last message may be outdated, use it only as a preview and do not
-  // store it as a message. A stored copy would never be corrected: the node does not resend changes
-  // that the device has already applied, or that were skipped in a channel.
+  // The entry's copy of the last message may lack an edit, deletion or reaction. If so, use it only
+  // as a preview and do not store it as a message. A stored copy would never be corrected: the node
+  // does not resend changes that the device has already applied, or that it skipped in a channel.
   const lacksChanges = listed.changes < (old?.changes ?? 0)
   const mayBeStale = listed.kind === 'channel' || lacksChanges
   let lastMessage = preview && !mayBeStale ? await putMessage(tx, preview) : preview

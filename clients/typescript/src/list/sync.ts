@@ -23,7 +23,9 @@ import type { ListContext, MergedEntry } from './store.js'
  */
 export type ListRequest =
   | { kind: 'entry'; id: ConversationId }
-  /** `page` is the number of pages that the view has seen. */
+  /**
+   * Fetch the next page for `filter`. `page` is the number of pages that the view has seen so far.
+   */
   | { kind: 'page'; filter: ConversationFilter; page: number }
   | { kind: 'unread' }
   /** The store has edits of entries that wait to be sent. */
@@ -54,8 +56,8 @@ interface Task {
   attempts: number
   notBefore: number
   /**
-   * Set if the list's changes were already fetched in place of this entry, and did not include it.
-   * The entry must then be fetched on its own.
+   * Set if this entry must be fetched with a request of its own. That is the case once the list's
+   * changes have been fetched as a substitute and did not include the entry.
    */
   isCovered?: boolean
 }
@@ -65,8 +67,8 @@ const TASKS_MAX = 200
 /** The most requests for entries, or for roles, that run at the same time. */
 const REQUESTS_MAX = 4
 /**
- * If more entries than this have changed, one request for the list's changes replaces the requests
- * for the single entries.
+ * If more entries than this have changed, the client makes one request for the list's changes
+ * instead of one request per entry.
  */
 const BURST_ENTRIES = 8
 /**
@@ -108,8 +110,10 @@ export class ListSync {
     () => this.sync(),
   )
   /**
-   * The requests in flight, and the conversations whose entries a frame has changed since those
-   * requests were sent.
+   * The current round of requests.
+   *
+   * `tasks` are the requests in flight. `overtaken` has the conversations whose entry was changed
+   * by a frame after those requests were sent, so that the responses may be out of date.
    */
   #round: { tasks: Task[]; overtaken: Set<ConversationId> } | undefined
   #timer: ReturnType<typeof setTimeout> | undefined
@@ -208,8 +212,8 @@ export class ListSync {
     } else if (this.#tasks.size < TASKS_MAX || isEssential(work)) {
       this.#tasks.set(key, { key, work, attempts: 0, notBefore })
     } else if (rankOf(work) > 0) {
-      // The queue is full, so fetch the list's changes instead, which include this entry. This is
-      // not needed for a request from a view: such a request is simply dropped, because the view
+      // The queue is full, so fetch the list's changes instead, which will include this changed
+      // entry. A request from a view needs no such fallback: it is simply dropped, because the view
       // repeats it.
       this.sync()
     }
@@ -331,8 +335,9 @@ export class ListSync {
       )
       const updates = await this.store.completeEdit(edit.id, problem)
       this.#isUnreadStale = true
-      // If the edit was refused, fetch the entry to undo the edit locally. That does not bring back
-      // any messages that the edit has deleted.
+      // The edit was already applied locally. If the cluster refused it, fetch the entry to restore
+      // the cluster's state. That does not bring back any messages that the edit has deleted from
+      // this device.
       if (problem) this.fetchEntry(edit.conversation, 'changed')
       this.listener.onStoreChanged(updates)
     }

@@ -15,7 +15,10 @@ import type {
 import { FILTER_FIELDS, filterQuery, hasDraft } from './keys.js'
 import { cursorOf, isCurrent, isLoaded, LIST_PAGE_SIZE, type ListState } from './state.js'
 
-/** If a window is short by at most this many rows, no request is made to fill it. */
+/**
+ * A window may have up to this many rows fewer than its limit before another page is requested to
+ * fill it.
+ */
 const SHORTFALL_MAX = LIST_PAGE_SIZE / 3
 /**
  * The most extra pages that one load may fetch, beyond the number that it would need if every page
@@ -48,8 +51,10 @@ export function conversationWindow(
   let owner: string | undefined
   let generation = 0
   /**
-   * The oldest activity time that the window has shown. While the list is being loaded again from
-   * its first page (a new generation), the window still extends back to this time.
+   * The activity time of the oldest conversation that the window has shown.
+   *
+   * While the list is being loaded again from its first page (a new generation), the window keeps
+   * showing conversations back to this time.
    */
   let shownFloor = Infinity
   /** The pages that were requested since the last `loadMore`. */

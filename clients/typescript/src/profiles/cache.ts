@@ -18,8 +18,10 @@ const BATCH_USERS_MAX = 100
  */
 const BATCH_CHARS_MAX = 6_000
 /**
- * The age at which an observed profile is fetched again. `observed` always applies, `subscribed`
- * applies when an observer starts, and `expired` applies after a call of `expire`.
+ * The ages at which an observed profile is fetched again.
+ *
+ * The limit `observed` always applies. The shorter limit `subscribed` applies when a new observer
+ * subscribes, and `expired` applies after a call of `expire`.
  */
 const MAX_AGE_MS = { observed: 15 * 60_000, subscribed: 60_000, expired: 10_000 }
 /** The delay before a failed profile is requested again. */

@@ -74,7 +74,10 @@ export class Profiles {
     return this.#host.cache.observe(userId)
   }
 
-  /** Asks the cluster for a user's profile now. Rejects with `no_such_user`. */
+  /**
+   * Fetches a user's profile from the cluster now. Rejects with `no_such_user` if the user does not
+   * exist.
+   */
   async get(userId: string): Promise<User> {
     return this.#host.rest.call('GET', `/v1/users/${pathSegment('userId', userId)}`)
   }
@@ -147,8 +150,8 @@ export class Profiles {
     const { cache, rest } = this.#host
     const me = this.#host.requireUser()
     await change()
-    // Read the profile back, because the cluster normalises the display name. If that read fails,
-    // the change has still taken effect.
+    // Fetch the profile again, because the cluster normalises the display name. Ignore a failure of
+    // this fetch, since the change has taken effect regardless.
     const profile = await rest
       .call<User>('GET', `/v1/users/${pathSegment('userId', me)}`)
       .catch(() => undefined)

@@ -3,7 +3,10 @@
 import type { RunTransaction, Tables } from '../tables.js'
 import type { User } from '../types.js'
 
-/** What the cluster answered at `fetchedAt`. `profile` is undefined if the user does not exist. */
+/**
+ * A user's profile as the cluster returned it at the time `fetchedAt`. `profile` is undefined if
+ * the user does not exist.
+ */
 export interface ProfileRow {
   userId: string
   profile: User | undefined

@@ -27,8 +27,8 @@ export interface Fixture {
   /** The rows of each object store, by key. */
   indexedDb: { version: number; stores: Record<string, Record<string, unknown>> }
   /**
-   * The items of the key-value storage. Those of the last transaction are only in the journal, as
-   * they would be after a crash.
+   * The items of the key-value storage. The last transaction's writes are only in the storage's
+   * journal and are not applied yet, as after a crash.
    */
   keyValue: Record<string, string>
 }

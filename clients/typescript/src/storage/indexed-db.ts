@@ -4,7 +4,9 @@ import { openDB, unwrap, type IDBPDatabase, type IDBPTransaction } from 'idb'
 import { TABLES, type ClientStorage, type KeyRange, type Transaction } from './storage.js'
 
 /**
- * If a scan's limit is at least this high, the scanned range usually has fewer rows than the limit.
+ * A scan with a limit of at least this many rows is assumed not to reach its limit, because the
+ * scanned range usually has fewer rows. Such a scan first tries to read the whole range in one
+ * request.
  */
 const RARELY_REACHED_LIMIT = 1_000
 
@@ -29,9 +31,10 @@ function waitForResume(): void {
  * Returns the storage in the IndexedDB database `name`, which all tabs of an origin share.
  *
  * An open transaction of a frozen page would block the other tabs. So a transaction is aborted when
- * its page freezes, and runs again when the page resumes. A `durable` transaction, such as one that
- * queues a message, is not aborted. If it only ran when the page resumes, another user might have
- * signed in by then.
+ * its page freezes, and runs again when the page resumes.
+ *
+ * The exception is a `durable` transaction, such as one that queues a message. It is not aborted,
+ * because another user might have signed in by the time that it would run again.
  */
 export function indexedDbStorage(name: string): ClientStorage {
   globalThis.document?.addEventListener('freeze', waitForResume)

@@ -30,7 +30,10 @@ const ITEM_CHARS_MAX = 256 << 10
 /** The most calls on the store that run at the same time. */
 const CONCURRENCY_MAX = 64
 
-/** A key without the storage's prefix, and its new value; null removes the item. */
+/**
+ * One write to the store: a key without the storage's prefix, and its new value. A value of null
+ * removes the item.
+ */
 type Write = [key: string, value: string | null]
 
 const COMMIT_KEY = 'commit'
@@ -188,8 +191,9 @@ class OpenStorage {
 }
 
 /**
- * The storages that have been created, by store and name. When one client replaces another, both
- * get the same storage object, so that the new client waits for the old client's last writes.
+ * A cache of the storages that have been created, by store and name. When one client replaces
+ * another, both get the same storage object, so that the new client waits for the old client's last
+ * writes.
  */
 const storages = new WeakMap<KeyValueStore, Map<string, ClientStorage>>()
 

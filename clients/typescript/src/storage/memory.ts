@@ -71,7 +71,10 @@ export class MemoryTables {
     this.#tables[table].replace(only(key), [key, value])
   }
 
-  /** Runs `body` and passes what it changed, if anything, to `commit`. Undoes the changes if either throws. */
+  /**
+   * Runs `body` as a transaction. If it changed any rows, passes those changes to `commit`. Undoes
+   * the changes if `body` or `commit` throws.
+   */
   async run<T>(
     body: (transaction: Transaction) => Promise<T>,
     commit?: (changes: RowChange[]) => Promise<void>,
