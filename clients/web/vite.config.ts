@@ -9,7 +9,10 @@ import { defineConfig } from 'vitest/config'
 const node = process.env.SYNOD_URL ?? 'https://127.0.0.1:7400'
 const proxied = { target: node, secure: false, ws: true }
 
-/** The dev server injects styles from a script, which the content security policy forbids. */
+/**
+ * Removes the content security policy in development. The dev server injects styles from a script,
+ * which the policy forbids.
+ */
 const stripCspInDev: Plugin = {
   name: 'strip-csp-in-dev',
   apply: 'serve',
@@ -24,11 +27,11 @@ const keptOnceFetched = (name: string) => ({
 })
 
 /**
- * Lists in the chat page the chunks that it imports, at once or on demand, so that the service
- * worker caches them. Chunks that only the console imports are left out.
+ * Adds to the chat page's HTML a list of the chunks that the page imports, at once or on demand, so
+ * that the service worker caches them. Chunks that only the console imports are left out.
  *
- * The list consists of links with a made-up relation, which browsers ignore. The code highlighter
- * is large and few users need it, so it is cached only once the page has fetched it.
+ * The list consists of `link` elements with a made-up `rel` value, which browsers ignore. The code
+ * highlighter is large and few users need it, so it is cached only once the page has fetched it.
  */
 const listLazyChunks: Plugin = {
   name: 'list-lazy-chunks',

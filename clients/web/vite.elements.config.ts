@@ -83,7 +83,8 @@ const copyForNodes: Plugin = {
 export default defineConfig({
   plugins: [svelte(), completePackage, copyEncryptionModule, copyForNodes],
   publicDir: false,
-  // The list of emoji is found relative to the script, wherever that is served from.
+  // Use relative URLs, so that the script finds the list of emoji wherever the package is served
+  // from.
   base: './',
   build: {
     target: 'es2022',

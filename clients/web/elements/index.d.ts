@@ -60,7 +60,7 @@ export interface OpenConversation {
 
 /** A stored message. `group` or `direct` names its conversation. */
 export interface ChatMessage extends CustomMessage, OpenConversation {
-  /** The id by which the REST API knows it, as in `/v1/messages/{id}`. */
+  /** The message's id in the REST API, as in `/v1/messages/{id}`. */
   id: string
   /** This user sent it. */
   own: boolean
@@ -73,7 +73,7 @@ export interface ChatMessage extends CustomMessage, OpenConversation {
 
 /** An entry of the list. Either `group` or `direct` is set. */
 export interface ChatConversation extends OpenConversation {
-  /** The title that it has by default: the name of the group, or of the other user. */
+  /** The conversation's default title: the name of the group, or of the other user. */
   name: string
   /** The labels that your backend has put on the group. */
   tags: string[]
@@ -170,7 +170,10 @@ export interface SynodProperties extends OpenConversation {
   userId?: string | undefined
   /** Draws the messages that have `custom` data. */
   renderCustom?: CustomRenderer | null | undefined
-  /** The list of `<synod-chat>` shows only the groups with this tag. */
+  /**
+   * If this is set, the conversation list of `<synod-chat>` shows only the groups that have this
+   * tag.
+   */
   tag?: string | undefined
   /** The names of the `Feature`s to switch off, separated by spaces: `"voice forward member-notices"`. */
   hide?: string | undefined

@@ -9,7 +9,10 @@
 import { IntlMessageFormat, type Formatters } from 'intl-messageformat'
 
 export type Catalogue = Record<string, string>
-/** Formats a message. `{n, number}`, `#` and `{at, date}` follow `formatLocale`. */
+/**
+ * Formats a message. Numbers and dates in it (`{n, number}`, `#` and `{at, date}`) are formatted
+ * for `formatLocale`.
+ */
 export type Translate<Key extends string> = (
   key: Key,
   values?: Record<string, string | number | boolean | Date>,
@@ -65,7 +68,10 @@ export function createTranslator<English extends Catalogue & Record<SharedKey, s
    */
   let uses = 0
   const compiled = new Map<string, IntlMessageFormat>()
-  /** Plural rules follow the language of each message, which is English if it has no translation. */
+  /**
+   * Choose plural rules by the language of each message. A message that has no translation is in
+   * English, so it uses the English rules.
+   */
   const formatters: Formatters = {
     getNumberFormat: (_, options) =>
       new Intl.NumberFormat(t.formatLocale, options as Intl.NumberFormatOptions),

@@ -8,7 +8,10 @@ import type * as api from '../../elements/index'
 
 export type Feature = api.Feature
 
-/** This is a record rather than an array, so that the compiler notices a missing name. */
+/**
+ * All feature names. This is a record rather than an array, so that the compiler notices a missing
+ * name.
+ */
 const FEATURES: Record<Feature, true> = {
   post: true,
   attach: true,

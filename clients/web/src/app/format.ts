@@ -176,10 +176,11 @@ export const initial = (name: string): string =>
   graphemes.segment(name).containing(0)?.segment.toUpperCase() ?? ''
 
 /**
- * Describes the file at `uri`. Older messages carry this description in the URI's fragment.
+ * Returns the name, media type and size of the file at `uri`. Older messages carry these in the
+ * URI's fragment.
  *
- * The server cannot check an encrypted message, so the name is cleaned here. The returned media
- * type has no parameters.
+ * The name is cleaned here, because the server cannot check a name inside an encrypted message. The
+ * returned media type has no parameters.
  */
 export function fileMetadata(
   uri: string,

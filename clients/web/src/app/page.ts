@@ -1,4 +1,5 @@
-// The chat as a page of its own. The URL fragment names the open conversation, so that the back button works.
+// Runs the chat as a standalone page. The URL fragment names the open conversation, so that the
+// browser's back button works.
 
 import { isValidId, type Client, type Peer } from '@synod/sdk'
 import { Chat } from './chat.svelte'

@@ -35,8 +35,8 @@ export class Poll<Value, Query = void> {
 
   #start(read: () => Promise<Value>): () => void {
     let timer: ReturnType<typeof setTimeout> | undefined
-    // Only the result of the latest read is used, because an earlier read may have started before a
-    // change.
+    // Reads can overlap. Only the result of the latest one is used, because an earlier read may
+    // have started before the value changed.
     let latest = 0
     const poll = async () => {
       clearTimeout(timer)

@@ -12,8 +12,8 @@ const WINDOW_MS = 5_000
 /** How long points are kept. */
 export const HISTORY_MS = 300_000
 /**
- * If there are no reports for longer than this, as in a hidden tab, the lines are not drawn across
- * the gap.
+ * If no reports arrive for longer than this, for example while the tab is hidden, the plotted lines
+ * show a gap.
  */
 const GAP_MS = 10_000
 
@@ -52,8 +52,8 @@ export function appendPoint(points: Point[], atMs: number, reports: Report[]): P
 }
 
 /**
- * Whether `then` is an earlier report whose counters can be subtracted from those of `now`. They
- * cannot if the node has restarted in between, because it then counts from 0 again.
+ * Whether `then` is an earlier report whose counters can be subtracted from those of `now`. A
+ * restart of the node in between rules that out, because it resets the counters to 0.
  */
 const precedes = (then: Report, now: Report) =>
   then.nowMs < now.nowMs &&

@@ -19,7 +19,10 @@
   let dialog: HTMLDialogElement
   $effect(() => dialog.showModal())
 
-  /** Closes the dialog and, unlike removing the component, restores the focus. */
+  /**
+   * Closes the dialog and restores the focus. Just removing the component would not restore the
+   * focus.
+   */
   export function dismiss() {
     dialog?.close()
   }

@@ -37,7 +37,10 @@
       item: items[index]!,
     })),
   )
-  /** The number of items while the end is in view and more exist; otherwise 0. */
+  /**
+   * The number of items, if the end of the list is in view and more items can be loaded. Otherwise
+   * 0.
+   */
   const lengthAtEnd = $derived(
     hasMore && visible.end > 0 && visible.end + NEAR_END_ROWS >= items.length ? items.length : 0,
   )
@@ -46,8 +49,8 @@
 
   function onKeydown(event: KeyboardEvent & { currentTarget: HTMLElement }) {
     const { key, currentTarget: item, altKey, ctrlKey, metaKey } = event
-    // The sibling elements are the adjacent rows, because the neighbours of the focused row are
-    // always rendered.
+    // Move to the sibling element. It is always the adjacent row of the list, because the rows next
+    // to the focused row are always rendered.
     const next = { ArrowDown: item.nextElementSibling, ArrowUp: item.previousElementSibling }[key]
     if (!next || altKey || ctrlKey || metaKey) return
     event.preventDefault()
@@ -55,8 +58,8 @@
   }
 
   function measure() {
-    // Do not measure while the list is hidden. It then keeps its rendered rows, and therefore its
-    // scroll position.
+    // Do not measure while the list is hidden, so that the list keeps its rendered rows and
+    // therefore its scroll position.
     if (!scroller?.clientHeight) return
     const top = scroller.getBoundingClientRect().top - list.getBoundingClientRect().top
     const start = Math.floor(top / rowHeightPx())
@@ -66,8 +69,8 @@
 
   $effect(() => {
     if (!scroller) return
-    // Turn off scroll anchoring. The browser would anchor to the content after the list, and so
-    // scroll past every page that loads.
+    // Turn off scroll anchoring. Otherwise the browser would keep the content below the list in
+    // view, and so scroll past each newly loaded page of rows.
     scroller.style.overflowAnchor = 'none'
     const sizes = new ResizeObserver(measure)
     for (const element of [scroller, ...scroller.children]) sizes.observe(element)

@@ -30,7 +30,8 @@ export const fitAbove: Attachment<HTMLElement> = (popup) => {
     popup.style.maxHeight = `${popup.getBoundingClientRect().bottom - top - EDGE_PX}px`
   }
   const done = new AbortController()
-  // Typing can move the popup, because the field below it grows.
+  // Fit the popup again when the viewport changes, and on input. Typing can make the field below
+  // the popup grow, which moves the popup.
   for (const [target, type] of [
     [visualViewport, 'resize'],
     [visualViewport, 'scroll'],

@@ -408,8 +408,8 @@ describe('the console', { timeout: 600_000 }, () => {
         .getByRole('row', { name: /^Shard 1 / })
         .getByText('Moving to 1', { exact: true })
       await open('Shards', linked)
-      // With two nodes left, each shard has one voter. Shard 1's voter is supposed to move to node
-      // 1, which is unreachable, so the move cannot finish.
+      // Decommissioning node 2 leaves two nodes, so each shard is to have one voter. Shard 1's
+      // voter is supposed to move to node 1, which is unreachable, so the move cannot finish.
       await demo.synod('node', 'decommission', '2')
       await Promise.all([shows('Leader', 'Moving out', 'Unreachable'), badge.waitFor()])
       await inspect('move', linked)

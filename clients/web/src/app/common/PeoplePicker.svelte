@@ -125,8 +125,8 @@
   async function chooseActive() {
     if (!marked && /[,;]/.test(text)) return chooseTypedIds()
     const wanted = query
-    // The user with exactly this id takes priority over a contact with a similar name. That user
-    // may not be listed yet, so search first.
+    // If a user has exactly the typed id, choose that user rather than a contact with a similar
+    // name. That user may not be among the options yet, so search for the id first.
     if (!marked && !contacts.includes(wanted)) await search(wanted)
     if (wanted === query && options[active]) choose(options[active])
   }

@@ -83,8 +83,10 @@
   /** The files that the stored draft has; undefined until they have been read. */
   let savedFiles = $state.raw<FileToSend[]>()
   /**
-   * The text of the restored draft, with its mentions as user ids. It is kept until the user
-   * changes the text, because the members and names that the mentions need may load later.
+   * The text of the restored draft, with its mentions as user ids.
+   *
+   * The composer shows mentions as names, and the members and their names may load later. So this
+   * text is kept for converting again, until the user changes the text.
    */
   let restored = $state(untrack(() => text))
   /** The text that was set aside while a message is being edited. */
@@ -231,8 +233,8 @@
   async function send(event?: Event) {
     event?.preventDefault()
     if (restoring) await restoring
-    // Wait for the files that are still being prepared. If one is refused, do not send yet, so that
-    // the user sees why before the rest of the message is sent.
+    // Wait for the files that are still being prepared. If one of them is refused, do not send the
+    // message yet, so that the user first sees the reason.
     if (files.isPreparing && !editing && !(await files.prepared())) return
     if (empty || tooLong) return
     clearTimeout(saveTimer)

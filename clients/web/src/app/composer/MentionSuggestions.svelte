@@ -72,8 +72,9 @@
     if (!chat.connection.online) return
     let isCurrent = true
     let isFetching = true
-    // Apply membership changes to the fetched list. Otherwise each join would make every member
-    // fetch the whole group again.
+    // Fetch the member list once, and keep it up to date by applying membership changes to it.
+    // Fetching it again after each change would make every member fetch the whole group whenever
+    // someone joins.
     const changes: Change[] = []
     chat.client.groups
       .get(groupId)

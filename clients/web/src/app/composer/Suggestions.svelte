@@ -21,7 +21,7 @@
     complete: (option: Option) => string
     /**
      * Returns whether the typed word already equals the option. In that case, Enter sends the
-     * message.
+     * message instead of completing the word.
      */
     isTyped?: (option: Option) => boolean
     row: Snippet<[Option]>

@@ -7,8 +7,8 @@ import { mentionedIn } from '../message/markup'
  * Returns the mentions of a message after its text is changed to `text`, or undefined if they stay
  * the same. `named` lists the members that the new text names.
  *
- * If the message mentions a user whom its old text did not name, an application has set that
- * mention. Such a mention is kept.
+ * An application can mention a user without naming them in the text. So a mention of a user whom
+ * the old text did not name is kept.
  */
 export function editedMentions(
   { text: oldText, mentions = [] }: Pick<Message, 'text' | 'mentions'>,

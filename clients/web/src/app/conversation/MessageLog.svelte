@@ -38,8 +38,8 @@
    */
   let seen = $state(0)
   /**
-   * The seq of the oldest message that has been on the screen since the last jump. The jump skipped
-   * any earlier messages, so they stay unread.
+   * The seq of the oldest message that has been on the screen since the log last jumped to another
+   * position. The jump skipped any earlier messages, so they stay unread.
    */
   let seenFrom = 0
   /** True until the log has settled on its initial scroll position. */
@@ -129,8 +129,8 @@
   function firstUnseen(): Message | undefined {
     const from = chat.current.view?.firstUnread
     if (from === undefined || from < seenFrom) return undefined
-    // The user has already watched these streamed answers grow, so the log does not scroll back to
-    // their start.
+    // Collect the streamed answers that the user has watched being written. They do not count as
+    // unseen, so that the log does not scroll back to their start when they finish.
     const watched = isOpening || !isOnScreen(log) ? [] : chat.current.streamed
     return chat.current.view?.messages.find((message) => {
       const { seq, sender, deleted } = message
@@ -150,7 +150,8 @@
       ? Math.max(0, log.scrollTop + topOf(element) - topOf(log) - ABOVE_UNREAD_PX)
       : end
     const stopsEarly = top < end - 1
-    // A message that arrives while the user is watching needs no divider.
+    // Show the "new messages" divider only if the user missed the message. A message that arrives
+    // while the user is watching needs none.
     const wasMissed =
       isOpening ||
       stopsEarly ||
@@ -188,8 +189,8 @@
       scrollTo(
         log.scrollTop + topOf(target) - topOf(log) - (log.clientHeight - target.offsetHeight) / 2,
       )
-      // Anchor on the target now. This function may run again before the anchor is next measured,
-      // and the old anchor may have left the window.
+      // Make the target the scroll anchor now. This function may run again before the anchor is
+      // next measured, and the old anchor's message may no longer be loaded by then.
       anchor = { seq: targetSeq, top: topOf(target) }
       // During a search, leave the focus in the search field, from which the user steps through the
       // matches.
@@ -217,7 +218,8 @@
   $effect.pre(() => {
     void [chat.current.items, chat.current.hasGap, chat.current.targetSeq, chat.current.threadRoot]
     if (!log) return
-    // Scroll events arrive late. Handle an upward scroll now, so that it is not undone.
+    // Scroll events arrive late, so the user may have scrolled up without `onScroll` having run
+    // yet. Run it now, or positioning the log after this update would undo that scroll.
     if (log.scrollTop < lastScrollTop) untrack(onScroll)
     const first = firstVisible(log)
     anchor = first && { seq: first.seq, top: topOf(first.element) }

@@ -32,8 +32,9 @@ export type TimelineItem =
       /**
        * Whether to show, after this message, the offer to restore messages from the key backup.
        *
-       * It is set on the last message of a run that a backup may restore. The offer goes at the end
-       * of the run, because the end is in view when a conversation opens at its newest message.
+       * It is set on the last of a series of undecrypted messages that a backup may restore. The
+       * offer goes at the end of the series, because the end is in view when a conversation opens
+       * at its newest message.
        */
       offersRecovery: boolean
     }
@@ -62,11 +63,16 @@ export interface TimelineInput extends Pick<
   me: string
   /** Whether the client is connected, which means that queued messages are being sent. */
   online: boolean
-  /** The message that follows the divider of new messages; 0 for none. */
+  /**
+   * The `seq` of the first message below the "new messages" divider, or 0 if there is no divider.
+   */
   dividerSeq: number
   /** Names a user in a note. Defaults to the id. */
   labelOf?: (user: string) => string
-  /** Tells which changes to the group get no note. Notes about encryption are always shown. */
+  /**
+   * Returns true for a change to the group that should get no note. Notes about encryption are
+   * always shown.
+   */
   hidesChange?: (change: Change) => boolean
 }
 

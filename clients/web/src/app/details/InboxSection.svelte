@@ -11,8 +11,8 @@
   const { inbox } = $derived(chat.client)
   const { peer } = $derived(conversation)
   /**
-   * The stored values are combined into a string, so that `chosen` is reset only when one of them
-   * changes, and not by every new message.
+   * The conversation's stored settings, combined into one string. A string is compared by value, so
+   * `chosen` is reset only when a setting changes, and not by every new message.
    */
   const stored = $derived.by(() => {
     const { pinned = false, archived = false } = conversation

@@ -61,12 +61,12 @@ export function userOf(token: Token): string | undefined {
 }
 
 /**
- * Asks for a token in order to learn who the user is.
+ * Asks the token callback for a token, only to learn who the user is.
  *
- * If the result is a JWT, it is discarded afterwards. The callback may have put the installation id
- * into the JWT, and this request could not pass the real installation id, which is in the store of
- * the still unknown user. If the result is a session, it is returned as `spare`, and the caller
- * must either use it or end it.
+ * The real installation id is in the user's store, and the user is not known yet, so this request
+ * passes a placeholder. The callback may put that id into a JWT, so a JWT is discarded afterwards.
+ * If the result is a session, it is returned as `spare`, and the caller must either use it or end
+ * it.
  */
 export async function identify(
   provider: TokenProvider,

@@ -94,7 +94,7 @@ abstract class SynodElement extends BaseElement {
   #tag = $state<string>()
   #hide = $state('')
   readonly #hidden = $derived(parseFeatures(this.#hide))
-  /** Of `group` and `direct`, the one that was set last. It wins if both are set. */
+  /** Which of the properties `group` and `direct` was set last. That one wins if both are set. */
   #latestKind: Peer['kind'] = 'group'
   #unmount: (() => void) | undefined
   #isScheduled = false

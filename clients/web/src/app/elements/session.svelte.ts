@@ -38,7 +38,10 @@ interface Owner {
   onError(error: SynodError): void
 }
 
-/** Finds out whose data to erase if no chat has started. Rejects if the application cannot say. */
+/**
+ * Asks the application's token function who the user is. `signOut` needs this to know whose data to
+ * erase if no chat has started. Rejects if the function provides no user.
+ */
 async function identifyAccount(options: SessionOptions | undefined) {
   if (!options) throw signedOut()
   const { url, token } = options
@@ -65,8 +68,10 @@ export class Session {
   constructor(private readonly owner: Owner) {}
 
   /**
-   * Whether the open chat was started for `userId`. It is not enough to compare with `chat.me`,
-   * which is a different id if the issuer has a `user_claim`.
+   * Whether the open chat was started for `userId`.
+   *
+   * Comparing with `chat.me` would not work. If the token issuer is configured with a `user_claim`,
+   * the user's id in the cluster differs from the id that the application passes.
    */
   #isOpenFor(userId: string | undefined): boolean {
     return this.chat !== undefined && this.#account?.userId === userId

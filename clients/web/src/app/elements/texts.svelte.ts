@@ -10,7 +10,8 @@ let current = ''
 export const textsVersion = (): number => version
 
 /**
- * Signals that the texts have changed, unless the language is English, which needs no catalogue.
+ * Signals that the texts have changed, after a language's catalogue has loaded. English needs no
+ * catalogue, so nothing is signalled for it.
  */
 function onLoaded(): void {
   if (!/^en\b/i.test(t.locale.lang)) version += 1

@@ -36,7 +36,10 @@
   let group = $state.raw<(typeof GROUPS)[number]>(GROUPS[0])
   let shown = $state.raw<Pick<Emoji, 'text' | 'name'>[]>()
   let hasFailed = $state(false)
-  /** The index of the one emoji that the Tab key reaches. */
+  /**
+   * The index of the emoji that gets the focus when the user tabs into the grid. The Tab key skips
+   * all others.
+   */
   let focused = $state(0)
   const query = $derived(typed.trim().replace(/^:|:$/g, ''))
   const { skinTone, recentEmoji } = $derived(chat.preferences.values)

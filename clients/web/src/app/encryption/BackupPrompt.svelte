@@ -7,8 +7,8 @@
   const hasEncrypted = $derived(
     chat.current.conversation?.encrypted ||
       chat.inbox.recent.conversations.some((row) => row.encrypted) ||
-      // Older conversations are not loaded, so the existence of a backup is the only sign that some
-      // of them are encrypted.
+      // Older conversations that are not loaded may be encrypted too. The only available sign of
+      // that is that the user has a key backup.
       (chat.inbox.recent.hasMore && chat.backup.status.state !== 'none'),
   )
   const reason = $derived.by(() => {

@@ -18,9 +18,9 @@
   /**
    * The open dialog, if any.
    *
-   * `users` are the users that the banner named when the dialog opened. If another user's devices
-   * change after that, the dialog does not cover that user, so sending stays paused because of
-   * them.
+   * `users` are the users that the banner named when the dialog opened, and the dialog applies only
+   * to them. If another user starts to pause the conversation while the dialog is open, sending
+   * stays paused for that reason.
    */
   let dialog = $state.raw<
     { kind: 'compare' | 'unverify'; users: string[] } | { kind: 'devices' } | undefined

@@ -13,8 +13,8 @@
   const name = $derived(chat.labelOf(member.userId))
   let current = $state<string | undefined>()
   /**
-   * The number on the screen. It is never replaced without the user noticing, because a click could
-   * otherwise verify a number that nobody compared.
+   * The safety number on the screen. It is not silently replaced when `current` changes, because
+   * the user's next click could then verify a number that they never compared.
    */
   let shown = $state<string | undefined>()
   let problem = $state('')

@@ -33,8 +33,8 @@
   let gallery: PhotoSwipe
   const file = $derived(pictures[index]!)
   /**
-   * The slides start with the type `loading`. The gallery leaves a slide empty unless its type is
-   * `image`.
+   * The gallery's slides. Each starts with the type `loading`, which keeps it empty, because the
+   * gallery only draws a slide whose type is `image`.
    */
   const slides: SlideData[] = untrack(() => pictures.map(() => ({ type: 'loading' })))
 

@@ -37,8 +37,8 @@
   const MENTION_LENGTH_MAX = 40
   const people = getPeople()
   let isExpanded = $state(false)
-  // The text is a derived string, which only signals a change if its value differs. So a new copy
-  // of the same message is not parsed and rendered again.
+  // The inputs of `parseMarkup` are derived strings, which signal a change only if their value
+  // differs. So a new copy of the same message is not parsed and rendered again.
   const whole = $derived(isUnfinished ? completeMarkup(text) : text)
   const source = $derived(isExpanded ? whole : excerpt(whole, { isStreamed }))
   const mentioned = $derived((mentionAll ? [...(mentions ?? []), EVERYONE] : mentions)?.join(' '))

@@ -21,7 +21,8 @@
   )
 
   async function retry({ messageId }: PendingMessage) {
-    // Cancel the refused request for encryption first. Otherwise the message would fail again.
+    // If the conversation still has a request for encryption that was refused, cancel that request
+    // before the retry. Otherwise the message would fail again.
     if (losesEncryption && conversation.encryptionRequested)
       await chat.client.encryption.cancel(conversation.peer)
     await chat.client.messages.retry(messageId)

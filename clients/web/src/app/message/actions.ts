@@ -65,7 +65,10 @@ export function ownReactions({ me }: Chat, { reactions }: Message): string[] {
   return splitReaction(reactions.find(({ user }) => user === me)?.text ?? '')
 }
 
-/** Removes `emoji` from the user's reaction if it is there, and otherwise makes it their reaction. */
+/**
+ * Removes `emoji` from the user's reaction to `message`. If their reaction does not contain
+ * `emoji`, replaces the reaction with `emoji`.
+ */
 export function toggleReaction(chat: Chat, message: Message, emoji: string): void {
   const parts = ownReactions(chat, message)
   const next = parts.includes(emoji) ? parts.filter((part) => part !== emoji).join('') : emoji

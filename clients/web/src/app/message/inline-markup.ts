@@ -40,8 +40,8 @@ parser.inline.State = class extends parser.inline.State {
     }
   }
 }
-// These rules can ignore markdown-it's `silent` argument, because only its own link rule ever sets
-// that.
+// The rules below can ignore markdown-it's `silent` argument, because only markdown-it's built-in
+// link rule ever sets that argument.
 parser.inline.ruler.at('text', textRule)
 parser.inline.ruler.push('http_link', linkRule)
 parser.inline.ruler.push('address', addressRule)

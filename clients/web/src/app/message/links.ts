@@ -32,7 +32,10 @@ export function addressStarts(text: string): number[] {
   return [...text.matchAll(ADDRESS_START)].map(({ index }) => index)
 }
 
-/** Returns the address without a scheme that `text` starts with, if it has a valid host. */
+/**
+ * If `text` starts with a web or e-mail address that has no scheme, such as `www.example.com`,
+ * returns that address. Its host must be valid.
+ */
 export function leadingAddress(text: string): Address | undefined {
   const word = leadingLink(text.slice(0, ADDRESS_LENGTH_MAX))
   const isWeb = /^www\.[^@/?#]*([/?#]|$)/i.test(word)

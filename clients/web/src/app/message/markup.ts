@@ -27,8 +27,8 @@ export const EVERYONE = 'all'
 const DEPTH_MAX = 3
 const COLUMNS_MAX = 20
 /**
- * The most non-ASCII code units that are shown of a streamed answer. ASCII is quick to lay out, so
- * it is not limited.
+ * How many non-ASCII code units of a streamed answer are shown at most. ASCII characters are quick
+ * to lay out, so they do not count towards this limit.
  */
 const STREAMED_NON_ASCII_MAX = 12_000
 /**
@@ -71,7 +71,10 @@ function cellsOf(line = ''): string[] | undefined {
     .map((cell) => cell.trim().replaceAll('\\|', '|'))
 }
 
-/** Returns the index of the first line from `start` that does not belong to the list item above it. */
+/**
+ * Finds the end of a list item whose continuation lines begin at `start`. Returns the index of the
+ * first line that does not belong to the item.
+ */
 function endOfItem(lines: string[], start: number): number {
   let end = start
   let isInCode = false

@@ -1,16 +1,22 @@
-// A message's text for previews and notifications, which must not wait for the parser of formatting.
+// Provides a message's text for previews and notifications. These must be shown without waiting for
+// the markup parser to load.
 
 import { shorten } from '../../ui/long-text'
 import { markup } from '../lazy-modules'
 import type { UserNames } from './markup'
 
 /**
- * Matches text that `plainText` may change in a preview. A bare web address does not match, because
- * `plainText` leaves it as it is, unless the address may disguise its host.
+ * Matches text that `plainText` may change in a preview.
+ *
+ * `plainText` leaves an ordinary bare web address as it is, so such an address does not match. An
+ * address that may disguise its host does match.
  */
 const MAY_HAVE_MARKUP = /[*_~`@[|]|^[#>]|^- |:\/\/[^\s/]*[^\w\s./:-]/m
 
-/** Returns the start of a text without its formatting, or as it was typed until the parser has loaded. Reactive. */
+/**
+ * Returns the start of a message's text without its formatting. Until the markup parser has loaded,
+ * returns the start as it was typed. Reactive.
+ */
 export function previewText(
   message: { text: string; mentions?: readonly string[] | undefined },
   names: UserNames,

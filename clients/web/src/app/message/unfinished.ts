@@ -21,7 +21,7 @@ export function completeMarkup(text: string): string {
   if (closed !== text) return closed
   const lines = text.split('\n')
   if (BARE_MARKER.test(lines.at(-1)!)) lines.pop()
-  // A table is shown once its first row of data has begun.
+  // Hide a table at the end of the text until its first row of data has begun.
   const table = lines.findLastIndex((line) => !line.startsWith('|')) + 1
   if (lines.length - table < 3) lines.length = table
   const last = lines.pop() ?? ''

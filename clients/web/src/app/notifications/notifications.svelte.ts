@@ -83,8 +83,8 @@ export class Notifications {
   }
 
   async #describe(message: Message, conversation: Conversation) {
-    // Load the conversation's names first. If no row shows this conversation, nothing else has
-    // loaded them.
+    // First load the names of the sender and the mentioned users. If no row on the page shows this
+    // conversation, nothing else has loaded those names.
     await Promise.all([
       this.chat.people.load([message.sender, ...(message.mentions ?? [])]),
       markup.load(),
@@ -99,7 +99,10 @@ export class Notifications {
     return { title: this.chat.titles.of(conversation), body, icon: '/icon.svg' }
   }
 
-  /** Subscribes on each load and reconnect, because browsers replace subscriptions and an attempt can fail. */
+  /**
+   * Keeps the Web Push subscription up to date. It subscribes again on each page load and
+   * reconnect, because browsers replace subscriptions and an earlier attempt can have failed.
+   */
   #syncPush(): void {
     const { client } = this.chat
     const worker = this.#worker

@@ -24,7 +24,7 @@ export class People {
   readonly #readers = new Map<string, () => User | undefined>()
   /** Object URLs, by user or `groupKey`. */
   readonly #avatarUrls = new SvelteMap<string, string>()
-  /** The avatar version that was last requested, by the same keys. */
+  /** The avatar version that was last requested, by user or `groupKey`. */
   // eslint-disable-next-line svelte/prefer-svelte-reactivity -- It must not rerun its writer.
   readonly #avatarVersions = new Map<string, string | undefined>()
   /** Makes the effects that load avatars run again after a reconnect. */

@@ -9,8 +9,9 @@
   import { t } from '../i18n'
 
   /**
-   * How often the list of devices is polled. A device learns within seconds that it has been
-   * approved, but no event announces that to the other devices.
+   * How often the list of devices is polled. Polling is needed because no event tells the other
+   * devices that a device has been approved. The approved device itself learns of it within
+   * seconds.
    */
   const REFRESH_INTERVAL_MS = 2_000
 

@@ -18,7 +18,8 @@
   )
   const remedy = $derived(risk === 'none' ? 'create' : risk === 'locked' ? 'unlock' : 'open')
 
-  // Checks again after the user has been in the backup's dialog.
+  // Checks whether signing out would lose history. The check runs again when the user closes the
+  // key backup's dialog.
   $effect(() => {
     if (backup.isDialogOpen) return undefined
     let isCurrent = true

@@ -17,8 +17,9 @@
   /**
    * What is currently shown.
    *
-   * `Menu` closes before it runs the chosen item. So our own `close` is only called later, from an
-   * effect, which lets the Delete item open its dialog first.
+   * `Menu` closes before it runs the chosen item, but the Delete item still needs this component to
+   * open its dialog. So the `close` prop is not called at once. An effect calls it later, after the
+   * item has run.
    */
   let step = $state<'menu' | 'closed' | 'delete'>('menu')
 

@@ -13,8 +13,8 @@
   let problem = $state('')
   let sheet = $state<Sheet>()
   /**
-   * The state of the "new channel" dialog. It opens only after this dialog has closed, so that the
-   * focus returns to the same button when it closes too.
+   * The state of the "new channel" dialog, which opens only after the "new conversation" dialog has
+   * closed. That way both dialogs return the focus to the same button when they close.
    */
   let channel = $state<'wanted' | 'open'>()
   const mayCreateGroup = $derived(chat.access.policies.createGroup !== 'backend')

@@ -57,8 +57,8 @@
     if (page?.indexing) fetchLater(previous)
   }
   /**
-   * If the list is limited to a tag, keeps only the messages of conversations with that tag, so
-   * that a search result cannot lead to another conversation.
+   * If the host limits the conversation list to a tag, keeps only the messages of conversations
+   * with that tag. A search result then cannot lead to a conversation outside the list.
    */
   async function withTag(messages: Message[]): Promise<Message[]> {
     const { tag } = chat.host

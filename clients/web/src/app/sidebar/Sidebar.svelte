@@ -33,8 +33,8 @@
         chat.access.policies.createGroup !== 'backend'),
   )
   /**
-   * The size of the archive is known only if the list of recent conversations is the user's whole
-   * list.
+   * Whether the list of recent conversations holds all of the user's conversations. Only then is
+   * the number of archived conversations known.
    */
   const isComplete = $derived(!chat.inbox.recent.hasMore)
   const archived = $derived(

@@ -6,7 +6,10 @@
  */
 const { compare } = new Intl.Collator('en', { sensitivity: 'base' })
 
-/** Removes differences that the collation keeps, such as the dotless i and the hamza on an alef. */
+/**
+ * Removes differences between letters that a search should ignore but the collator does not, such
+ * as the dotless i and the hamza on an alef.
+ */
 function fold(text: string): string {
   return text
     .normalize('NFKD')

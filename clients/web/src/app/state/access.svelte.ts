@@ -1,5 +1,7 @@
-// `chat.access`: what the interface offers. That depends on the cluster's policies, on the user's
-// capabilities in a conversation, on whom they have blocked, and on what the application has switched off.
+// `chat.access`: decides which actions and features the interface offers.
+//
+// That depends on the cluster's policies, on the user's capabilities in a conversation, on whom the
+// user has blocked, and on what the application has switched off.
 
 import { can, type Capability, type Client, type Conversation, type Policies } from '@synod/sdk'
 import type { Feature } from '../features'
@@ -39,8 +41,9 @@ export class Access {
   /** Returns whether to offer an action: the cluster allows it, and the application has left it on. Reactive. */
   can(conversation: Conversation, action: Capability & Feature): boolean {
     const { startEncryption, setRetention } = this.policies
-    // Check the policies directly, because a conversation that does not exist yet has no list entry
-    // that would reflect them.
+    // A conversation's capabilities normally reflect the cluster's policies. But a conversation
+    // that does not exist yet has no entry in the conversation list to take them from, so check the
+    // policies directly.
     if (action === 'encrypt' && startEncryption !== 'anyone') return false
     if (action === 'retention' && setRetention !== 'anyone') return false
     return this.shows(action) && can(conversation, action)

@@ -1,5 +1,5 @@
-// `chat.current`: the state of the open conversation. It holds the window on the conversation's
-// messages, and whatever is open on top of them, such as a menu or a dialog.
+// `chat.current`: the state of the open conversation. It holds the range of messages that is loaded
+// (the window), and whatever is open on top of them, such as a menu or a dialog.
 
 import type { Draft, Message, Peer, Timeline, TimelineSnapshot } from '@synod/sdk'
 import type { Anchor } from '../../ui/gestures'
@@ -39,8 +39,8 @@ export type MessageDialog =
 
 export class CurrentConversation {
   /**
-   * The peer of the conversation that the host has chosen. `conversation` refers to the same
-   * conversation once that has been read from the store.
+   * The peer of the conversation that the host application has chosen. `conversation` lags behind:
+   * it refers to this conversation only once the conversation has been read from the store.
    */
   selected = $state.raw<Peer>()
   view = $state.raw<TimelineSnapshot | undefined>()
@@ -49,7 +49,7 @@ export class CurrentConversation {
    * finished or not.
    */
   streamed = $state.raw<string[]>([])
-  /** The message that follows the divider of new messages; 0 for none. */
+  /** The seq of the first message below the "new messages" divider; 0 for none. */
   dividerSeq = $state(0)
   /** The message to scroll to; 0 for none. */
   targetSeq = $state(0)
@@ -134,7 +134,10 @@ export class CurrentConversation {
     this.showLatest()
   }
 
-  /** Returns what a log shows for the conversation's window or for a thread. */
+  /**
+   * Returns the items that a message log displays, either for the conversation's window or for a
+   * thread.
+   */
   itemsOf(
     view: Omit<TimelineInput, 'me' | 'online' | 'dividerSeq' | 'labelOf'>,
     dividerSeq = 0,
@@ -179,9 +182,9 @@ export class CurrentConversation {
     const opened = this.#opened
     if (!opened) return
     if (!this.atEnd) {
-      // Loading older messages may have filled the window with hidden ones, so that the window
-      // dropped the newest messages. In that case, stop loading older ones, or the window would
-      // move back and forth forever.
+      // The window does not reach the newest message. This can happen if loading older messages
+      // filled the window with hidden messages and pushed the newest ones out. In that case, stop
+      // loading older messages, or the window would move back and forth forever.
       if (opened.filling) opened.filling = 'full'
       this.loadNewer()
     } else if (opened.filling !== 'full' && (this.view?.messages.length ?? 0) < SHOWN_MAX) {

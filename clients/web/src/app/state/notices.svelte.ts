@@ -20,7 +20,7 @@ export class Notices {
   /** Set if the page's content security policy forbids the encryption module. */
   encryptionBlocked = $state.raw<Problem>()
   #noticeTimer: ReturnType<typeof setTimeout> | undefined
-  /** The messages to announce next, since one delivery can have several. */
+  /** The incoming messages that wait to be announced. Several messages can arrive at once. */
   readonly #incoming: Message[] = []
 
   constructor(private readonly chat: Chat) {
@@ -32,8 +32,8 @@ export class Notices {
       if (!own) this.#announce(message)
     })
     client.on('error', (error) => {
-      // A `crypto_blocked` error lasts as long as the page and affects only encrypted
-      // conversations, so those conversations show it instead of a general notice.
+      // Show a `crypto_blocked` error in the encrypted conversations, instead of as a general
+      // notice. It affects only those conversations, and it lasts for as long as the page is open.
       if (error instanceof SynodError && error.code === 'crypto_blocked')
         this.encryptionBlocked = error.problem
       else this.showError(error)
@@ -50,8 +50,8 @@ export class Notices {
    */
   watch(call: Promise<unknown>): void {
     call.catch((error: unknown) => {
-      // `closed` is not a failure. The call stays queued in the storage, and the next client sends
-      // it.
+      // `closed` only means that this client was closed. The call stays queued in the storage and
+      // the next client sends it, so there is no failure to show.
       if (!(error instanceof SynodError && error.code === 'closed')) this.showError(error)
     })
   }
@@ -71,7 +71,10 @@ export class Notices {
     }
   }
 
-  /** Shows a refusal below the open conversation, and logs any other failure. */
+  /**
+   * Shows a `SynodError`, such as a refused request, below the open conversation. Any other error
+   * is only logged.
+   */
   showError(error: unknown): void {
     if (error instanceof SynodError) this.show(formatProblem(error.problem))
     else console.error('synod:', error)

@@ -38,7 +38,9 @@ export class Titles {
     return managed && !unnamed ? this.#namesOf(otherMembers) : ''
   }
 
-  /** Returns the text in which a search for a conversation looks. Reactive. */
+  /**
+   * Returns the text that a search query is matched against to find this conversation. Reactive.
+   */
   searchable(conversation: Conversation): string {
     const { kind, name } = conversation.peer
     const beside = kind === 'direct' ? `@${name}` : this.membersBeside(conversation)

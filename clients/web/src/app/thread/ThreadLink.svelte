@@ -10,8 +10,8 @@
   const seq = $derived('seq' in message ? message.seq : 0)
   const count = $derived(chat.current.view?.replyCounts[seq] ?? 0)
   /**
-   * A reply that quotes a message needs no link to its thread, because the quote already shows what
-   * it belongs to.
+   * The thread to link to, if any. A reply that quotes a message needs no link to its thread,
+   * because the quote already shows what the reply belongs to.
    */
   const thread = $derived(
     ('seq' in message && message.deleted) || message.replyTo ? undefined : message.thread,

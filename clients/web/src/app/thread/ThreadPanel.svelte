@@ -19,7 +19,10 @@
 
   const { chat, conversation, root }: { chat: Chat; conversation: Conversation; root: number } =
     $props()
-  /** The log follows new replies while it is this close to its end. */
+  /**
+   * The log scrolls to new replies automatically while it is scrolled to within this distance of
+   * its end.
+   */
   const END_PX = 60
 
   const thread = untrack(() => chat.client.thread(conversation.peer, root))

@@ -23,8 +23,8 @@
   let amount = $state<number | null>(Number(initial) / sizes[initialUnit])
 
   const value = $derived(units ? (amount ?? 0) * sizes[unit] : choice)
-  // A limit erases data if it is lowered or newly set. The value 0 means that there is no limit, so
-  // everything is kept.
+  // Whether saving would erase data. That happens when a limit is lowered, or is set where there
+  // was none. The value 0 means that there is no limit, so everything is kept.
   const isErasing = $derived(
     erases === true && Number(value) > 0 && (initial === 0 || value < initial),
   )

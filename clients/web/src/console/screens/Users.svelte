@@ -12,7 +12,10 @@
   import { formatTime, t } from '../text'
 
   const TONES = { active: 'good', suspended: 'degraded', deleted: 'notice' } as const
-  /** A search visits every shard, so it is repeated rarely and not for every key press. */
+  /**
+   * How often the search for users is repeated. A search visits every shard, so it is repeated
+   * rarely and does not run on every key press.
+   */
   const INTERVAL_MS = 30_000
 
   const { model }: { model: Model } = $props()

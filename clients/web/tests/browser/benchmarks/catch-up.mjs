@@ -121,7 +121,8 @@ function instrument(last) {
       count('connections')
       this.addEventListener('message', ({ data }) => {
         count('frames received')
-        // The last large frame shows how long the node took to send the backlog.
+        // Record when the last large frame arrives. That shows how long the node took to send the
+        // missed messages.
         if (data.byteLength > 2_000)
           counts['ms until the last large frame'] = performance.now() - startedAt
       })

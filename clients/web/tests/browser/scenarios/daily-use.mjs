@@ -44,8 +44,8 @@ scenario(
     await inspect(page, 'level')
     await page.getByRole('button', { name: 'Mark as unread' }).click()
     await rowOf(other, /Harbour.*Only mentions.*Marked as unread/).waitFor()
-    // After reconnecting, the client must not confirm the earlier read again, because that would
-    // remove the unread mark.
+    // The user read the conversation before marking it as unread. After reconnecting, the client
+    // must not send that read confirmation again, because it would remove the unread mark.
     await goOffline()
     await goOnline()
     await friend.send(team, 'plain')
@@ -127,7 +127,8 @@ scenario(
       .evaluateAll((links) => links.map(({ href }) => href))
     assert.deepEqual(targets, ['https://www.example.com/', 'mailto:ann@example.com'])
 
-    // The pin is far above the messages that a new device fetches.
+    // Send many more messages, so that the pinned message is far older than those that a new device
+    // fetches.
     await sendBulk(
       friend.name,
       person.name,

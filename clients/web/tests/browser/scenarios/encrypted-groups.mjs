@@ -42,7 +42,8 @@ function picker(seed) {
   }
 }
 
-// Each kind of device has `open`, `close`, `send`, and `shown`, which returns what it shows as text.
+// Each kind of device has the methods `open`, `close`, `send` and `shown`. `shown` returns the text
+// that the device displays.
 
 function sdkDevice(user, groupId) {
   const storage = memoryStorage()
@@ -179,7 +180,10 @@ class Group {
     while (this.#joining.length > 0) await this.write(this.#joining.shift())
   }
 
-  /** The public GroupInfo has the ratchet tree, whose leaves are named `user/device`. */
+  /**
+   * Returns whether a device of `user` is in the MLS group. It searches the public GroupInfo, which
+   * contains the ratchet tree. The tree's leaves are named `user/device`.
+   */
   async #hasLeaf(user) {
     const { groupInfo } = await cluster.backend
       .asUser([...this.members][0])
@@ -190,12 +194,13 @@ class Group {
   }
 
   async remove(user) {
-    // A removed member gets no backlog, so let each of the user's devices catch up before the
-    // removal.
+    // Let each of the user's devices catch up before the removal, because a removed member is not
+    // sent the messages that they missed.
     for (const device of this.#devicesOf(user)) {
       await this.arrive(device)
       await this.depart(device)
-      // If the user is added again, their timeline starts at that point.
+      // Reset the messages that the device must show. If the user is added again later, their
+      // timeline starts only from then.
       device.expected = []
     }
     this.#steps.push(`${user} is removed`)

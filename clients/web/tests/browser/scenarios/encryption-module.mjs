@@ -52,7 +52,8 @@ scenario(
     await page.getByLabel('Password').waitFor()
     assert.deepEqual(proxy.served.filter(isModule), [])
     await page.evaluate(watchWorkers)
-    // The download is held back, so the first screen and plain chat cannot depend on it.
+    // Hold back the download of the module, to prove that the first screen and unencrypted chat
+    // work without it.
     await page.evaluate(() => {
       const { fetch } = window
       const released = new Promise((resolve) => (window.release = resolve))

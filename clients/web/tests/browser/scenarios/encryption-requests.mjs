@@ -100,7 +100,8 @@ scenario(
     await button('Send unencrypted').click()
     assert.equal((await friend.sees(person.name, 'first secret')).encryption, undefined)
 
-    // After a reload, no call is waiting for the outcome, so the refused request stays in place.
+    // Reload the page before the request for encryption is refused. The call that made the request
+    // is then no longer waiting for the outcome, so the refused request stays in place.
     await forbidEncryption()
     await requestWithoutConnection(person, 'second secret')
     await page.reload()

@@ -237,7 +237,8 @@ scenario('the cluster cannot read attachments of an encrypted conversation', asy
   })
   await xavi.send('see the plan')
   await yara.sees('plan.txt')
-  // Each pattern contains a space or a dot, because base64 could spell any short word by chance.
+  // Check that the stored data contains no plaintext. Each pattern has a space or a dot, because
+  // base64 could spell any short word by chance.
   assert.doesNotMatch(await stored(yara, 'xavi'), /plan\.txt|the plan|whole plan/)
   assert.equal(await yara.download('plan.txt'), 'the whole plan')
 })

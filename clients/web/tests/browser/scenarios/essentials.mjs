@@ -17,7 +17,10 @@ import {
 } from '../support/harness.mjs'
 import { playFrom, transferFiles } from '../support/media.mjs'
 
-/** Written by each browser's `MediaRecorder`. The WebM files have no duration and no index. */
+/**
+ * The directory of sample recordings, which each browser's `MediaRecorder` wrote. The WebM files
+ * have no duration and no index.
+ */
 const RECORDINGS = new URL('../recordings/', import.meta.url)
 
 scenario(

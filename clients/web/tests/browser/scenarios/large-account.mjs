@@ -19,12 +19,15 @@ import {
   visit,
 } from '../support/harness.mjs'
 
-/** More conversations than the first page and the first search by name cover together. */
+/**
+ * The number of conversations in a large account. It is more than the first page of the list and
+ * the first search by name cover together.
+ */
 const LARGE = 180
 const SMALL = 20
 /**
- * The most rendered rows: those in the viewport, plus those just beyond its edges and around the
- * focused row.
+ * The maximum number of rows that the list may render: those in the viewport, plus those just
+ * beyond its edges and around the focused row.
  */
 const RENDERED_MAX = 25
 /** More users than one request for profiles can return. */
@@ -89,7 +92,8 @@ async function open(name, conversations, options) {
   const requests = []
   page.on('request', (request) => {
     const { pathname, search, searchParams } = new URL(request.url())
-    // A new device also reads the whole list, slowly, to join the encrypted conversations.
+    // Leave out the requests of the background scan. A new device slowly reads the whole
+    // conversation list, in order to join the encrypted conversations.
     const isScan = searchParams.get('limit') === '100'
     if (pathname.startsWith('/v1/') && !isScan) requests.push(pathname + search)
   })
@@ -132,8 +136,9 @@ scenario(
     proxy.dropConnections()
     await until('the page asks for changes', () => lists()[0]?.includes('since='))
     await receives('Anybody?')
-    // Soon after an import, the cluster reports so many changes that the client reloads the first
-    // pages instead.
+    // Allow for a few list requests. Soon after an import, the cluster reports so many changed
+    // conversations that the client reloads the first pages of the list instead of applying the
+    // changes.
     assert.ok(lists().length <= 3, String(requests))
   },
 )

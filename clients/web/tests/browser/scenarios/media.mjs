@@ -234,8 +234,8 @@ scenario(
     )
     assert.deepEqual(await openUrls(), [])
 
-    // The middle of the video was never fetched, so playing it needs the asset link. The link now
-    // responds as if it had expired.
+    // Make the video's asset link (its signed download URL) respond as if it had expired. The
+    // middle of the video was never fetched, so playing that part needs the link.
     const expired = await video.evaluate(({ src }) => src)
     let refusals = 0
     const links = []

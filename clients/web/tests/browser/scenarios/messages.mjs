@@ -63,7 +63,8 @@ scenario('no message breaks the page, and a rendering error stays within its mes
   assert.equal(await vic.page.getByRole('link', { name: 'twice example.org' }).count(), 2)
   assert.deepEqual(vic.errors, [])
 
-  // No known message throws, so the test injects a fault into the rendering of one link.
+  // Inject a fault into the rendering of one link, because no real message is known to make
+  // rendering throw.
   await vic.page.evaluate(() => {
     const { setAttribute } = Element.prototype
     Element.prototype.setAttribute = function (name, value) {

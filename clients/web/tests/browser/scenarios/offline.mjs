@@ -52,7 +52,8 @@ scenario(
         sent.push(`${round}.${at} of uma`)
         await uma.sendAndWait(sent.at(-1))
       }
-      // Close at varying points of the exchange, sometimes dropping the connections first.
+      // Close the tab at varying points of its exchange with the node. In some rounds, drop the
+      // connections first.
       await new Promise((resolve) => setTimeout(resolve, round * 13))
       if (round % 3 === 2) proxy.dropConnections()
       const next = await uma.tab()

@@ -40,7 +40,10 @@ const seesDivider = ({ page }, before) =>
     }, before),
   )
 
-/** Waits until the cluster's read cursor is at the last visible line, and returns it. */
+/**
+ * Waits until the read cursor that the cluster stores is at the last visible line, and returns that
+ * cursor.
+ */
 function readsWhatIsVisible(person, rest, kind = 'direct') {
   let read
   let lines

@@ -75,9 +75,9 @@ async function serve(headers, requested) {
 /**
  * Opens the application as a `Person`.
  *
- * The page provides `shop.url`, `shop.tokenOf(user)`, and `shop.errors` with the errors that it has
- * received. `embed` adds an element, and only then loads the package. `requested` lists the paths
- * that were fetched.
+ * In the page, `shop.url` and `shop.tokenOf(user)` are available, and `shop.errors` lists the
+ * errors that the page has received. In the result, `embed` adds an element and only then loads the
+ * package, and `requested` lists the paths that were fetched.
  *
  * With `usesCdn`, the package comes from a third origin. `directives` replaces the part of the
  * content security policy that encryption needs.

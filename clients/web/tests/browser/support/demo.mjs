@@ -11,7 +11,7 @@ import { createServerClient } from '@synod/sdk/server'
 import { until } from './until.mjs'
 
 const BINARY = process.env.SYNOD_BINARY ?? 'synod'
-/** Above the ports of the other suites, which run at the same time. */
+/** The demo's ports are above those of the other test suites, which run at the same time. */
 const PORT_BASE = Number(process.env.SYNOD_PORT_BASE ?? 17_700) + 100
 /** Allows for bootstrapping on a busy machine. */
 const STARTUP_TIMEOUT_MS = 120_000

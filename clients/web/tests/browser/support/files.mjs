@@ -31,7 +31,7 @@ export async function drawPicture(page, width, height, type = 'image/png') {
   return Buffer.from(url.split(',')[1], 'base64')
 }
 
-/** Returns a valid PNG of few bytes with very many pixels. */
+/** Returns a valid PNG file that is small in bytes but has a very large number of pixels. */
 export function pixelBomb(side) {
   const chunk = (type, data) => {
     const body = Buffer.concat([Buffer.from(type), data])

@@ -29,7 +29,9 @@ const SCENARIO_TIMEOUT_MS = 120_000
 const PORT_OFFSETS = { chromium: 0, firefox: 30 }
 /** Messages in one frame of `sendBulk`. */
 const BULK_FRAME_MAX = 250
-/** Node.js 20 has no global WebSocket, so this is the one that the SDK uses. */
+/**
+ * The `WebSocket` class of `undici`, which the SDK uses too. Node.js 20 has no global `WebSocket`.
+ */
 const { WebSocket } = createRequire(new URL('../../../../typescript/', import.meta.url))('undici')
 
 /** Set while scenarios run. */
@@ -97,7 +99,7 @@ export async function join(name, options) {
   return person
 }
 
-/** Signs a user that `join` created in to another browser context. */
+/** Opens another browser context, and signs in to it as a user whom `join` has created. */
 export async function newDevice({ name }, options) {
   const person = await visit(name, options)
   await person.signIn()
@@ -128,8 +130,8 @@ export async function sendBulk(from, to, items) {
     timestamp: '',
     ...(typeof item === 'string' ? { messageText: item } : item),
   }))
-  // Every later status of a message has `receivedServer` set again, so count distinct messages
-  // instead of status items.
+  // Count the distinct message ids that have `receivedServer` set. Counting status items would be
+  // wrong, because every later status of a message has that flag set again.
   const stored = new Set()
   socket.onmessage = ({ data }) => {
     for (const item of JSON.parse(data).payload ?? [])

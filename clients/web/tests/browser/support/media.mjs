@@ -13,7 +13,8 @@ export async function playFrom(element, seconds) {
   }, seconds)
   await until(`it plays from ${seconds} s`, () =>
     element.evaluate((media, seconds) => {
-      // Firefox reports an error on a machine without sound output, and goes on playing.
+      // Ignore the error that Firefox reports on a machine without sound output. Playback continues
+      // despite it.
       const hasFailed = media.error && !media.error.message.includes('OnMediaSinkAudioError')
       return (
         !hasFailed &&
@@ -25,7 +26,10 @@ export async function playFrom(element, seconds) {
   )
 }
 
-/** Records the page's object URLs from now on. Returns a function that lists the type of each unreleased one. */
+/**
+ * Records the object URLs that the page creates from now on. Returns a function that lists the
+ * content type of each URL that has not been revoked.
+ */
 export async function watchObjectUrls(page) {
   await page.evaluate(() => {
     const { createObjectURL, revokeObjectURL } = URL
@@ -43,7 +47,10 @@ export async function watchObjectUrls(page) {
   return () => page.evaluate(() => [...globalThis.openUrls.values()])
 }
 
-/** Pastes or drops files, given as for `setInputFiles`, on an element. `type` is that of the event. */
+/**
+ * Pastes or drops `files` on an element. `files` has the same form as for `setInputFiles`, and
+ * `type` is the type of the event.
+ */
 export function transferFiles(element, type, files) {
   const encoded = files.map(({ buffer, ...file }) => ({
     ...file,

@@ -6,7 +6,10 @@ import { until } from './until.mjs'
 /** Accepts a user's name for a direct conversation. */
 const toPeer = (to) => (typeof to === 'string' ? { kind: 'direct', name: to } : to)
 
-/** Connects a new device of an existing user. It confirms deliveries, but reads nothing by itself. */
+/**
+ * Connects a new device of an existing user. The device confirms that messages were delivered, but
+ * does not mark any as read by itself.
+ */
 export async function connectPeer(cluster, name) {
   const token = () => cluster.backend.createSession(name, { deviceName: 'Node.js' })
   const client = await createClient({ url: cluster.urls[0], ca: cluster.ca, userId: name, token })

@@ -10,7 +10,10 @@ const PROGRESS = ['sent', 'delivered', 'read']
  * node's search index can lag, and the app queries only once per input.
  */
 const SEARCH_TIMEOUT_MS = 5_000
-/** The hash of the empty style sheet that Playwright adds for a screenshot in Firefox, and that the page refuses. */
+/**
+ * The hash of the empty style sheet that Playwright adds when it takes a screenshot in Firefox. The
+ * page's content security policy refuses that style sheet.
+ */
 const SCREENSHOT_STYLE = 'sha256-YjaKGiklmzC6wjXA513HAMmzus8VE61XCOT+SmwNZWA='
 /**
  * Firefox reports a failed network request to another origin as a page error with this reason. An
@@ -165,8 +168,8 @@ export class Person {
       .getByRole('button', { name: 'Encrypt this conversation' })
     await header.getByRole('button', { name: 'Conversation details' }).click()
     await offer.or(lock).first().waitFor()
-    // Another member may turn encryption on at any moment, and the button that offers it then
-    // disappears.
+    // Click the button that offers encryption, if it is still there. It disappears when another
+    // member turns encryption on, which can happen at any moment.
     if (await offer.evaluateAll((buttons) => buttons.map((button) => button.click()).length)) return
     await this.page.keyboard.press('Escape')
     await lock.click()
@@ -205,7 +208,7 @@ export class Person {
     await this.page.keyboard.press('Escape')
   }
 
-  /** The number that this person's browser shows for the open conversation. */
+  /** Returns the safety number that this person's browser shows for the open conversation. */
   async safetyNumber() {
     await this.page.locator('section > header').getByRole('button', { name: 'Encrypted' }).click()
     const number = await this.page.getByLabel('Safety number').textContent()

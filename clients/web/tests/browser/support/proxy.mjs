@@ -18,7 +18,10 @@ const TYPES = {
   '.svg': 'image/svg+xml',
   '.webmanifest': 'application/manifest+json',
 }
-/** Allows for a TLS handshake on a busy machine. A dead node refuses immediately. */
+/**
+ * The timeout for connecting to a node. It is long enough for a TLS handshake on a busy machine. A
+ * dead node causes no wait, because the connection is refused immediately.
+ */
 const CONNECT_TIMEOUT_MS = 5_000
 /**
  * The proxy closes an idle connection before the node would, so that no request is sent just as the
@@ -121,8 +124,8 @@ export async function startProxy(ports) {
       node.write(`${request.method} ${request.url} HTTP/1.1\r\n${headers.join('\r\n')}\r\n\r\n`)
       node.write(head)
       node.on('error', () => client.destroy())
-      // If the node ended the stream cleanly, keep reading from the client, because its socket
-      // closes only once its end of stream has been read.
+      // If the node ended its stream cleanly, keep reading from the client. The client's socket
+      // closes only after the proxy has read it to the end.
       node.on('close', () => (node.readableEnded ? client.unpipe().resume() : client.destroy()))
       client.on('close', () => {
         proxy.connections -= 1

@@ -84,10 +84,11 @@ export async function freeze(page) {
 }
 
 /**
- * Suspends a watched page without sending it an event. Returns a function that resumes the page.
+ * Suspends a page without sending it an event. The page must have been set up by
+ * `watchTransactions`. Returns a function that resumes the page.
  *
- * It stops the page between two transactions. Inside a transaction, the page would block the other
- * tabs until the browser aborts the transaction (decision 0030).
+ * The page is stopped between two transactions. If it were stopped inside one, it would block the
+ * other tabs until the browser aborts the transaction (decision 0030).
  */
 export async function halt(page) {
   const session = await page.context().newCDPSession(page)
