@@ -46,8 +46,8 @@ use crate::net::{NameServers, Network};
 /// Time allowed for all nodes to become ready after launch or healing.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(90);
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Limits how often the harness restarts nodes while it waits for them to become ready. The limit
-/// applies to all nodes together, and is this number times the number of nodes.
+/// How many restarts per node the harness allows while it waits for the nodes to become ready. The
+/// nodes share one budget, which is this number times the number of nodes.
 const RESTARTS_PER_NODE_MAX: u32 = 3;
 
 /// A running cluster. Dropping it stops all its processes and removes its resources.

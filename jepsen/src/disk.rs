@@ -31,9 +31,10 @@ const FULL_FREE_BYTES: u64 = 4096;
 
 /// Checks that a freshly mounted file system accepts an fsync.
 ///
-/// The fsync can fail after a simulated power cut. A process with its own mount namespace keeps the
-/// file system in use even after the harness has unmounted it. Mounting the device again then
-/// reuses the old instance of the file system, which the power cut has shut down.
+/// The fsync can fail after a simulated power cut, which shuts the file system down. If some
+/// process has its own mount namespace, it keeps that file system in use even after the harness has
+/// unmounted it. Mounting the device again then reuses the old, shut-down instance of the file
+/// system.
 fn check_writable(mount: &Path) -> Result<(), HarnessError> {
     let dir = File::open(mount).context(mount.display())?;
     dir.sync_all()
@@ -242,7 +243,7 @@ impl Disk {
     /// Unmounts the disk and detaches the loop device. Deletes the image unless `keep_image` is
     /// set.
     pub fn remove(&mut self, keep_image: bool) {
-        // A later cleanup of this run id handles whatever fails here.
+        // Errors are ignored. A later cleanup of this run id removes whatever is left behind.
         let _ = self.thaw();
         let _ = self.unmount();
         if let Some(device) = self.device.take() {

@@ -42,10 +42,11 @@ const IDLE_SHARDS: u32 = 64;
 const LOAD_FRACTION: f64 = 0.5;
 /// Duration of the capacity measurement.
 const CAPACITY_SECONDS: u64 = 10;
-/// How long to send at full speed before measuring capacity or repeating one kind of change.
+/// How long to fill the cluster by sending at full speed, before measuring capacity or repeating
+/// one kind of change.
 ///
-/// An empty cluster would give misleading results. No tables have been compacted yet, so it reaches
-/// a rate that it cannot sustain, and it has no data to transfer.
+/// An empty cluster would give misleading results. It has not had to compact any tables yet, so it
+/// reaches a rate that it cannot sustain. It also has no data to transfer between nodes.
 const FILL_SECONDS: u64 = 30;
 /// Number of clients. Each is the only sender in its conversation.
 const CLIENTS: usize = 64;
@@ -88,7 +89,7 @@ pub struct LifecycleArgs {
     /// Run in network namespaces and start each step while another node is isolated. Needs root.
     #[arg(long)]
     pub partitions: bool,
-    /// Pass or fail a planned change by the longest time that sends stalled, with the same limit as
+    /// Judge a planned change only by the longest time that sends stalled, with the same limit as
     /// for a node kill. The rise in p99 latency is then reported but not limited.
     #[arg(long)]
     pub stalls_only: bool,

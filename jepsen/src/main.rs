@@ -134,15 +134,16 @@ enum CliCommand {
     },
 }
 
-/// The exit code for errors that are not verdicts. Clap's own exit code for usage errors is 2,
-/// which this program uses for the verdict "unknown".
+/// The exit code for errors that are not verdicts, including usage errors. Clap would exit with 2
+/// for a usage error, but this program uses 2 for the verdict "unknown".
 const EXIT_FAILED: u8 = 3;
 
 fn main() -> ExitCode {
     let arguments = match Cli::try_parse() {
         Ok(arguments) => arguments,
         Err(error) => {
-            // `--help` is not a failure. A print error has nowhere to be reported.
+            // Print the usage error or the `--help` text; only the former is a failure. If printing
+            // fails, there is nowhere to report that.
             let _ = error.print();
             return if error.use_stderr() {
                 ExitCode::from(EXIT_FAILED)

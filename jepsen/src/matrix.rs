@@ -1,5 +1,5 @@
-//! Runs the scenarios of a tier one after another with consecutive seeds and records each run in
-//! the ledger. The worst result determines the exit code.
+//! Runs a set of scenarios (a tier) one after another with consecutive seeds, and records each run
+//! in the ledger of results. The worst result determines the exit code.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -38,7 +38,8 @@ pub struct MatrixConfig {
 pub struct Rotation {
     /// Runs per turn.
     pub count: NonZeroUsize,
-    /// The index of the group of `count` runs to select. It wraps around after the last group.
+    /// The tier's runs are divided into groups of `count`, and this is the index of the group to
+    /// select. It wraps around after the last group.
     pub turn: usize,
 }
 

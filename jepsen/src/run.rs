@@ -36,8 +36,10 @@ const CLIENTS_READY_TIMEOUT: Duration = Duration::from_secs(120);
 const STOP_GRACE: Duration = Duration::from_secs(60);
 /// Time allowed for the final reads beyond their own deadline.
 const FINAL_READS_GRACE: Duration = Duration::from_secs(60);
-/// How long the workload continues after healing. This equals the time allowed for a receipt to
-/// arrive, so a late receipt cannot be blamed on a fault.
+/// How long the workload continues after the faults are healed.
+///
+/// This equals the time allowed for a receipt to arrive. So a receipt that is still missing at the
+/// end has had that much time without any fault.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
 /// The harness's own logical process ids start here, far above those of the clients.
 const FIRST_HARNESS_PROCESS: u32 = 1 << 30;
@@ -64,8 +66,8 @@ pub struct RunConfig {
 /// The reason why a run produced no verdict.
 #[derive(Debug, Error)]
 pub enum RunError {
-    /// This machine lacks root or network namespaces, so nothing ran. The only failure that a
-    /// caller may treat as a skip.
+    /// This machine lacks root or network namespaces, so nothing ran. This is the only failure that
+    /// a caller may treat as a skipped run.
     #[error("skipped: {0}")]
     Unsupported(String),
     /// The harness failed, or the cluster never became ready.

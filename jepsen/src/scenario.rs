@@ -57,8 +57,8 @@ pub struct Scenario {
 pub struct ClusterSection {
     /// The initial number of nodes.
     pub nodes: u8,
-    /// The number of nodes that join later: one for each `grow-partition` fault, or all of them
-    /// during a `scale-cycle`.
+    /// The number of nodes that join later. Each `grow-partition` fault adds one of them, and a
+    /// `scale-cycle` fault adds them all.
     pub joining_nodes: u8,
     /// The number of shards.
     pub shards: u32,
@@ -76,8 +76,9 @@ pub struct ClusterSection {
     /// Whether nodes advertise a DNS name for their peer port. Needs `use_init`, and plain
     /// directories instead of disk images.
     ///
-    /// Each node then runs in a mount namespace of its own to get its own `resolv.conf`. That
-    /// namespace holds a copy of all mounts, which would include those of the disk images.
+    /// To get its own `resolv.conf`, each node then runs in a mount namespace of its own. Such a
+    /// namespace holds a copy of all mounts, so it would keep the disk images in use after the
+    /// harness has unmounted them.
     pub peer_names: bool,
     /// Complete TOML tables to append to every node's config.
     pub extra_config: String,

@@ -14,7 +14,8 @@ use clap::{Subcommand, ValueEnum};
 use crate::subprocess::{self, check, program};
 use crate::{paths, web};
 
-/// The compiler that the tests use, if the machine has none. It comes with the coroutines library.
+/// The package of the Kotlin compiler that is installed if the machine has none. It includes the
+/// coroutines library.
 const KOTLIN: &str = "kotlin=2.3.20";
 /// Where Debian's package `libjna-java` installs the JNA jar. The environment variable `JNA_JAR`
 /// overrides this path.
@@ -26,8 +27,9 @@ type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 pub(crate) enum Action {
     /// Build the library, and generate its bindings into `clients/{kotlin,python,swift}`.
     ///
-    /// Naming `python` also builds a wheel, and `kotlin` a jar, in `target/bindings/packages`. The
-    /// wheel needs Python with pip. The jar needs a JDK, JNA, and `kotlinc` or micromamba.
+    /// With the argument `python`, also build a wheel. With `kotlin`, also build a jar. Both go
+    /// into `target/bindings/packages`. The wheel needs Python with pip. The jar needs a JDK, JNA,
+    /// and `kotlinc` or micromamba.
     Build {
         /// The packages to build.
         languages: Vec<Language>,

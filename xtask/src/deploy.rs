@@ -99,7 +99,8 @@ fn check_expression(expression: &str, metrics: &Metrics) -> Vec<String> {
     problems
 }
 
-/// Finds the metric that exports a series. A histogram matches only with one of its suffixes.
+/// Finds the metric that exports the series `name`. For a histogram, `name` must be the metric's
+/// name followed by one of `HISTOGRAM_SUFFIXES`.
 fn metric_of_series<'a>(name: &str, metrics: &'a Metrics) -> Option<&'a Metric> {
     let base_name = HISTOGRAM_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix));
     let histogram =

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// Printed as `path:line: message`, so that editors can jump to it.
+/// A problem that a check has found. It is printed as `path:line: message`, so that editors can
+/// jump to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
     pub(crate) path: String,

@@ -81,7 +81,8 @@ fn char_literal_len(rest: &str) -> usize {
     }
 }
 
-/// Matches `r"…"`, `r#"…"#`, `br"…"` and similar. Returns 0 for anything else.
+/// Returns the length in bytes of the raw string literal at the start of `rest`, such as `r"…"`,
+/// `r#"…"#` or `br"…"`. Returns 0 if there is none.
 fn raw_string_len(rest: &str) -> usize {
     let prefix = ["r", "br", "cr"].into_iter().find(|prefix| {
         rest.strip_prefix(prefix).is_some_and(|after| after.starts_with(['"', '#']))

@@ -54,7 +54,8 @@ pub(crate) fn check_javascript() -> bool {
         )
 }
 
-/// Installs the locked versions. Unlike `npm ci`, this keeps a current installation and its caches.
+/// Installs the locked versions of Prettier and ESLint. Unlike `npm ci`, this keeps an installation
+/// that is already up to date, and its caches.
 fn install_javascript_tools() -> bool {
     let installed = web::npm(LINT_PACKAGE, &["install", "--no-save", "--prefer-offline"]);
     if !installed {

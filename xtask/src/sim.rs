@@ -53,8 +53,9 @@ pub(crate) fn run(arguments: &[String]) -> bool {
     let mut planted = None;
     let planted_at = arguments.iter().position(|argument| argument == "--planted");
     if let Some(at) = planted_at {
-        // With the feature on but no bug enabled, the code behaves like the product, so one build
-        // serves both seed sweeps and planted bugs.
+        // `--planted none` builds with the feature for planted bugs, but enables no bug. The code
+        // then behaves like the product, so one build can serve both the ordinary seed sweeps and
+        // the runs with planted bugs.
         planted = arguments.get(at + 1).filter(|name| *name != NO_PLANTED_BUG).cloned();
         arguments.drain(at..(at + 2).min(arguments.len()));
     }
@@ -62,7 +63,10 @@ pub(crate) fn run(arguments: &[String]) -> bool {
         .is_some_and(|path| run_simulator(&path, &arguments, planted.as_deref()))
 }
 
-/// Runs `--rotate N` planted bugs, starting at index `--from`. Returns whether all were caught.
+/// Enables the planted bugs one at a time, and runs a sweep for each. Returns whether all were
+/// caught.
+///
+/// `--rotate N` limits this to N bugs, starting at index `--from`.
 fn run_planted_bugs(simulator: &Path, arguments: &[String]) -> bool {
     let value = |name: &str| {
         let at = arguments.iter().position(|argument| argument == name)?;

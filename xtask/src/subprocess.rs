@@ -1,8 +1,8 @@
 //! Starts subprocesses without the environment variables that `cargo run` sets for this package.
 //!
-//! Some build scripts (such as ring's) depend on those variables. If a build started here inherited
-//! them, the next build from a shell would recompile those crates, and so would the next build from
-//! here.
+//! Some build scripts (such as ring's) rerun when those variables change. A build started from a
+//! shell does not have the variables. If builds started by xtask inherited them, every switch
+//! between the two kinds of build would recompile those crates.
 
 use std::error::Error;
 use std::ffi::OsStr;

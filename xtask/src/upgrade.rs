@@ -18,8 +18,10 @@ struct Edit {
     new: &'static str,
 }
 
-/// The edits that turn the working tree into a stand-in for the next release. Conversation lists
-/// and the stream of remote events gain a field, and there is one more feature level.
+/// The edits that turn the working tree into a stand-in for the next release.
+///
+/// They add a field to the entries of conversation lists, add a field to the events that nodes
+/// fetch from each other, and add one more feature level.
 const NEXT_RELEASE: [Edit; 6] = [
     Edit {
         file: "node/shard/src/read/conversation_lists/window.rs",
@@ -109,8 +111,8 @@ fn edited_text(source: &Path, edit: &Edit) -> Result<String, Box<dyn Error>> {
 
 /// Runs `cli/tests/upgrade.rs` with the next release's build.
 ///
-/// That test requires each of the two builds to read successfully from the other. The fault suite
-/// cannot check this, because it expects some reads to fail.
+/// That test requires nodes of each build to read shards successfully from nodes of the other
+/// build. The fault suite cannot check this, because it expects some reads to fail.
 fn check_remote_reads(binaries: [PathBuf; 2]) -> Result<[PathBuf; 2], Box<dyn Error>> {
     let mut cargo = subprocess::cargo();
     cargo.args(["test", "--workspace", "--test", "binary", "upgrade::rolling_upgrade"]);

@@ -50,10 +50,12 @@ impl ObservedLogs {
     }
 
     fn insert(&mut self, conv: ConversationRef, entry: MessageEntry, op: u32) {
-        // The log is a vector indexed by seq, so a corrupt, huge seq could exhaust memory. Reject a
-        // seq that is implausibly high. In a complete history, a seq and all seqs before it are
-        // each observed at least once, so no valid seq exceeds the number of observations. The
-        // factor of four allows for histories that start late.
+        // Reject a seq that is implausibly high. The log is a vector indexed by seq, so a corrupt,
+        // huge seq could exhaust memory.
+        //
+        // In a complete history, every seq up to the highest is observed at least once, so no valid
+        // seq exceeds the number of observations. The factor of four allows for histories whose
+        // recording started late.
         if entry.seq == 0
             || entry.seq > self.observation_count.saturating_mul(4).saturating_add(1024)
         {

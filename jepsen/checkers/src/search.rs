@@ -28,7 +28,8 @@ pub struct SearchChecker;
 enum LogAction {
     /// Appends a message. `seq` is the acknowledged seq, or 0 if unknown.
     Append { message: u32, seq: u64 },
-    /// Reads the messages that follow the seq `after`, and the log's length if it was reported.
+    /// Reads the messages that follow the seq `after`. `head` is the log's length, if the response
+    /// reported it.
     Read { after: usize, messages: Vec<u32>, head: Option<usize> },
 }
 

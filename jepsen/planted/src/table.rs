@@ -5,24 +5,26 @@
 //! simulator checks these itself:
 //!
 //! - `fsync`: a node must not continue after a failed fsync.
-//! - `adopted`: recovery must not adopt data that is not durable.
-//! - `damage`: recovery must not continue without the contents of a damaged journal.
+//! - `adopted`: when a node recovers, it must not rely on data that is not durable.
+//! - `damage`: when a node recovers, it must not continue without the contents of a damaged
+//!   journal.
 //! - `flush`: a log must not be purged beyond what the tables have made durable.
 //! - `tables`: the table engine must not damage its own rows, or serve a range that it has lost.
 //! - `repair`: after a repair or a partial snapshot, a replica must be readable and equal to the
 //!   others.
-//! - `keys`: checks the member list that a handshake claims to know. No client history records that
-//!   list.
+//! - `keys`: checks the member list that an MLS handshake claims to know. No client history records
+//!   that list.
 //! - `placement`: a node that is a voter of a shard must keep its replica, and a node must delete a
 //!   replica that has moved to another node.
-//! - `reads`: a read must not return older data than an earlier read on the same connection. After
-//!   the drain at the end of the run, every node must give the same answer, whichever shards it
-//!   holds.
+//! - `reads`: a read must not return older data than an earlier read on the same connection. Once
+//!   the clients have caught up at the end of the run, every node must give the same answer,
+//!   whichever shards it holds.
 //! - `sign-out`, `resume`, `queries`, `isolation`, and parts of `delivery`, `reads` and `authz`:
-//!   these are checked in the episodes that follow a run with more nodes than replicas.
+//!   these are checked in extra scenarios (episodes), which follow a run with more nodes than
+//!   replicas.
 //! - `channel`: checks the order of a channel's posts, and who may send and receive them.
 //! - Part of `changes`, for `history_omits_edits`: checks how often a message had been edited when
-//!   it was read. Histories do not record that either.
+//!   it was read. Client histories do not record that number.
 //!
 //! One bug needs more load than a simulated run has. For that bug, the table names a test in the
 //! bug's crate as the check.

@@ -168,8 +168,8 @@ pub(crate) async fn final_fetches(shared: &SharedState, deadline: Instant) -> Ve
     let all = assets.iter().flat_map(|asset| (0..nodes).map(move |node| (node, asset)));
     let reads = all.map(|(node, asset)| async move {
         loop {
-            // The node may still be catching up, so only the last attempt before the deadline is
-            // recorded as a final fetch.
+            // Only the last attempt before the deadline is marked as the final fetch. Earlier
+            // attempts are allowed to fail, because the node may still be catching up.
             let is_last = Instant::now() + RETRY_INTERVAL >= deadline;
             let process = shared.recorder.new_process();
             match fetch(shared, process, node, asset, is_last).await {

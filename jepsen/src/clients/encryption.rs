@@ -3,8 +3,10 @@
 //!
 //! The harness cannot decrypt what a replica stores. It therefore identifies a stored message by
 //! its id and requires all replicas to hold the same ciphertext. The plaintext is checked where a
-//! device decrypts it. Clients send key changes (handshakes) on their own, so these are added to
-//! the history after the final reads.
+//! device decrypts it.
+//!
+//! Clients send key changes (handshakes) without being asked, so the harness cannot record them
+//! when they are sent. It adds them to the history after the final reads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -146,7 +148,7 @@ pub(super) async fn quiesce(
 }
 
 /// Converts a message read from a replica into a history entry. If its ciphertext differs from the
-/// one that was first read from any replica, the entry gets a different hash.
+/// one first read from any replica, the entry gets a different hash, so that the replicas disagree.
 pub(super) fn replica_entry(shared: &SharedState, chat: usize, message: &Message) -> MessageEntry {
     let entry = shared.history_entry(message);
     if !shared.population.chats[chat].encrypted {

@@ -56,8 +56,9 @@ struct Attempts {
     /// The ids of the messages for which two attempts were unanswered at the same time on one
     /// connection.
     ///
-    /// If such a message is refused, the refusal may be the late response to the earlier attempt.
-    /// The set is never cleared, because a refusal can be recorded after its connection has closed.
+    /// If such a message is refused, it is unclear which attempt was refused: the refusal may be
+    /// the late response to the earlier one. The set is never cleared, because a refusal can be
+    /// recorded after its connection has closed.
     overlapping: HashSet<String>,
 }
 

@@ -177,8 +177,9 @@ impl<'a> ReplicaReader<'a> {
         Self { shared, client, reader, node, process: shared.recorder.new_process() }
     }
 
-    /// Finds the conversation's head with a linearizable read, then reads the replica's local copy
-    /// until it reaches that head or the deadline passes. Records the result as a final read.
+    /// Finds the conversation's last seq (its head) with a linearizable read. Then reads the
+    /// replica's local copy until it reaches that seq or the deadline passes, and records the
+    /// result as a final read.
     async fn read_log(&self, chat: usize, deadline: Instant) -> Result<Vec<MessageEntry>, String> {
         let (head, _) = self.read_last_page(chat, deadline).await?;
         let mut entries = Vec::new();
@@ -283,8 +284,8 @@ impl<'a> ReplicaReader<'a> {
     }
 }
 
-/// Waits until each device has received the last message from another device in each of its
-/// conversations, and records that it has caught up.
+/// Waits until each device has caught up, and records that it has. A device has caught up once it
+/// has received, in each of its conversations, the last message that another device sent.
 async fn wait_for_devices(
     shared: &SharedState,
     devices: &DeviceClients,

@@ -159,8 +159,8 @@ impl NativeClient {
         }
     }
 
-    /// Waits until the persistent outbox, if any, is empty. If the deadline passes first, returns a
-    /// description of what is still in the outbox.
+    /// Waits until the client's persistent outbox, if it has one, is empty. If the deadline passes
+    /// first, returns a description of what is still in the outbox.
     pub(crate) async fn wait_for_empty_outbox(&self, deadline: Instant) -> Option<String> {
         let client = self.client().filter(|_| self.memory_store.is_some())?;
         loop {

@@ -96,8 +96,8 @@ impl Population {
             .for_each(|number| population.add_unnumbered(number, seed));
         let Self { actors, chats } = &mut population;
         for chat in chats.iter_mut().filter(|_| workload.encrypted) {
-            // External clients do not support encryption, so only conversations without one are
-            // encrypted.
+            // Encrypt only the conversations that have no external client as a member, because
+            // external clients do not support encryption.
             chat.encrypted =
                 chat.members.iter().all(|member| actors[*member].client_kind != ClientKind::Text);
         }

@@ -66,8 +66,9 @@ async fn reaction_loop(shared: Arc<SharedState>, task: u64, mut rng: SeededRng) 
         let spec = &shared.population.chats[chat];
         let head = shared.head(chat);
         let actor = *rng.pick(&spec.members);
-        // Skip the churning member, who cannot see messages while removed. Also skip encrypted
-        // conversations, which carry reactions inside their ciphertext.
+        // Skip the member who is repeatedly removed and added (the churning member), who cannot see
+        // messages while removed. Also skip encrypted conversations, which carry reactions inside
+        // their ciphertext.
         if head == 0 || spec.encrypted || spec.churning_member == Some(actor) {
             continue;
         }
@@ -90,8 +91,8 @@ async fn react(
 ) -> bool {
     let conv = shared.conv_refs[request.chat];
     let device = shared.slots[request.actor].device;
-    // When a later reaction replaces this one, this one's text is lost. The hash that identifies
-    // the change therefore covers only the author and the target message, and not the text.
+    // The hash that identifies the change covers only the author and the target message. It cannot
+    // cover the reaction's text, because that text is lost when a later reaction replaces it.
     let hash = payload_hash(
         shared.population.actors[request.actor].user.as_str(),
         &request.seq.to_string(),

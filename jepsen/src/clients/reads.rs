@@ -170,8 +170,9 @@ async fn read_page(
         RestResult::Success(page) => {
             let entries = parse_entries(shared, &page);
             let last = entries.last().map_or(after, |entry| entry.seq);
-            // An empty page does not always show where the log ends: `after` may be past the end,
-            // or older messages may be hidden from a member who rejoined.
+            // Decide whether the page shows where the log ends. An empty page does not always show
+            // that: `after` may be past the end, or older messages may be hidden from a member who
+            // rejoined.
             let is_conclusive = !entries.is_empty() || (after == 0 && !is_churning);
             let reached_head = page["next_after_id"].is_null() && is_conclusive;
             (OpKind::Ok, value(entries, reached_head.then_some(last), None), false)

@@ -206,8 +206,8 @@ impl SharedState {
             | EncryptionStatus::Decrypted
             | EncryptionStatus::Relation
             | EncryptionStatus::Handshake => payload_hash(&message.message_id, text),
-            // A message must never be unreadable for one of these reasons. Give it a hash that
-            // matches no send, so that the checker reports it.
+            // These reasons for an unreadable message must never occur. Give such a message a hash
+            // that matches no send, so that the checker reports it.
             EncryptionStatus::Unreadable(
                 reason @ (UnreadableReason::AuthenticationFailed
                 | UnreadableReason::UnexpectedPlaintext

@@ -68,8 +68,8 @@ impl Cluster {
         let output = poll_until(RETRY_TIMEOUT, RETRY_INTERVAL, || {
             let result =
                 shell::run_command(self.in_client_namespace(self.admin_command(args, first)), None);
-            // Start the next attempt at another node, because this node may be partitioned from its
-            // peers. It would then respond but be unable to execute the command.
+            // Start the next attempt at another node. The node that was just tried may be
+            // partitioned from its peers, in which case it responds but cannot execute the command.
             first += 1;
             result.map_err(|error| last_error = error).ok()
         });

@@ -24,8 +24,8 @@ pub(crate) fn write_owner_file(run_dir: &Path) -> std::io::Result<()> {
     fs::write(run_dir.join(OWNER_FILE), format!("{pid} {}\n", start_time(pid).unwrap_or(0)))
 }
 
-/// Returns a process's start time in clock ticks since boot, which tells apart processes with a
-/// reused pid.
+/// Returns a process's start time in clock ticks since boot. The start time distinguishes a process
+/// from a later one that reuses its pid.
 fn start_time(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()

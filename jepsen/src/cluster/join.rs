@@ -35,8 +35,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the id that the cluster most recently assigned to the node that the harness numbers
-    /// `node`.
+    /// Returns the cluster's id for a node, given the harness's own number for it. A node that has
+    /// rejoined has had several ids, and this returns the latest.
     #[must_use]
     pub(crate) fn node_id(&self, node: u8) -> u64 {
         self.ids.latest_id(node)

@@ -1,4 +1,5 @@
-//! One node of the test cluster: its disk, cgroups, shim and process.
+//! One node of the test cluster: its disk, its cgroups, its process, and the `LD_PRELOAD` shim that
+//! injects faults into the process.
 
 use std::path::{Path, PathBuf};
 

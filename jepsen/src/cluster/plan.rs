@@ -73,8 +73,9 @@ pub struct ClusterPlan {
     /// Whether nodes advertise a DNS name for their peer port. Needs `use_init`, and plain
     /// directories instead of disk images.
     ///
-    /// Each node then runs in a mount namespace of its own to get its own `resolv.conf`. That
-    /// namespace holds a copy of all mounts, which would include those of the disk images.
+    /// To get its own `resolv.conf`, each node then runs in a mount namespace of its own. Such a
+    /// namespace holds a copy of all mounts, so it would keep the disk images in use after the
+    /// harness has unmounted them.
     pub peer_names: bool,
     /// Complete TOML tables to append to every node's config.
     pub extra_config: String,

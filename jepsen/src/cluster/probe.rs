@@ -223,11 +223,11 @@ fn claimed_leaders(
 
 /// Returns the leaders and terms that more than half of a group's replicas report.
 ///
-/// A node that does not hold a group reports the group as remote, together with a list of its
-/// replicas. If no node reports a group as remote, the group has a replica on all `nodes`.
+/// A node that does not hold a group reports the group as remote, together with a list of the
+/// group's replicas. If no node reports a group as remote, the group has a replica on all `nodes`.
 ///
-/// A node may have been removed from a group without knowing it. Its report about the group is
-/// therefore ignored if it is missing from another node's list of the group's replicas.
+/// A node may have been removed from a group without knowing it. So if another node's list of the
+/// group's replicas does not include a node, that node's report about the group is ignored.
 fn majority_leaders(
     statuses: &[NodeStatus],
     nodes: usize,

@@ -15,7 +15,8 @@ use super::error::{ErrorContext as _, HarnessError};
 use super::time::poll_until;
 use crate::net::Namespace;
 
-/// A killed process exits within this time unless it is stuck in the kernel.
+/// How long to wait for a killed process to exit. Only a process that is stuck in the kernel takes
+/// longer.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time allowed for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

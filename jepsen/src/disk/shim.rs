@@ -27,8 +27,8 @@ pub struct ShimSettings {
     pub wall_offset_ns: i64,
     /// Offset alternately added to and subtracted from the wall clock, in nanoseconds.
     pub wall_strobe_ns: i64,
-    /// How long the wall clock stays on one side before `wall_strobe_ns` changes its sign, in
-    /// nanoseconds.
+    /// How long `wall_strobe_ns` is added to the wall clock before it is subtracted instead, and
+    /// vice versa, in nanoseconds.
     pub strobe_period_ns: i64,
     /// Drift of the wall clock, in parts per million. Positive is fast.
     pub wall_drift_ppm: i64,

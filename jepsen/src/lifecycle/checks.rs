@@ -72,11 +72,11 @@ pub(super) fn stored_groups(cluster: &LocalCluster, node: u64) -> Result<Vec<u64
     Ok(applied.filter(|(_, index)| *index > 0).map(|(group, _)| group).collect())
 }
 
-/// Checks that a restarted node caught up from the log, without receiving a snapshot, in the groups
-/// listed in `stored`. These are the groups that it held before the restart.
+/// Checks that a restarted node caught up from the log, without receiving a snapshot. This applies
+/// to the groups in `stored`, which the node held before the restart.
 ///
-/// Shards may be rebalanced at any time as they grow, so the node may have gained groups since
-/// then. One snapshot is allowed for each such group.
+/// Shards may be rebalanced at any time as they grow, so the node may have gained groups since the
+/// restart. One snapshot is allowed for each such group.
 pub(super) fn check_caught_up_from_log(
     cluster: &LocalCluster,
     node: u64,

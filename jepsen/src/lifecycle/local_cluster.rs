@@ -1,5 +1,5 @@
-//! The cluster of the lifecycle test: the harness's local processes on fixed addresses, optionally
-//! in network namespaces, and the operator's actions on them.
+//! The cluster of the lifecycle test, and the operator's actions on it. Its nodes are local
+//! processes on fixed addresses, optionally in network namespaces.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,7 +21,7 @@ const INITIAL_SHARDS: u32 = 4;
 pub(super) const TOTAL_NODES: u8 = 7;
 /// Size of the messages used to fill the disks.
 const FILL_MESSAGE_BYTES: u64 = 32_000;
-/// How long to send between two checks of the stored volume.
+/// While filling the disks, how long to send before checking again how much the nodes have stored.
 const FILL_ROUND_SECONDS: u64 = 15;
 
 /// The addresses and the configuration of the nodes.
@@ -101,8 +101,9 @@ impl LocalCluster {
         Ok(this)
     }
 
-    /// Returns the client addresses of all past, current and future nodes, as a cluster-wide DNS
-    /// name might. Nodes that are not running refuse connections.
+    /// Returns the client addresses of all past, current and future nodes. This imitates a DNS name
+    /// for the whole cluster, which may also list nodes that are not running. Those refuse
+    /// connections.
     pub(super) fn all_addresses(&self) -> Vec<SocketAddr> {
         (1..=TOTAL_NODES).map(|number| self.plan.addresses(number)[0]).collect()
     }

@@ -161,8 +161,9 @@ pub(super) fn run(
         cluster.wait_for_rebalance()
     })?;
     replace(cluster, &mut runner, 3, StepKind::Change)?;
-    // Decommissioning leaves four nodes, which lose their quorum if one is isolated while another
-    // is down. With partitions, this step therefore runs last instead of here.
+    // With partitions, decommission the node at the end of the test instead of here.
+    // Decommissioning leaves four nodes, which would lose their quorum in a later step if one is
+    // isolated while another is down.
     if !args.partitions {
         decommission(cluster, &mut runner)?;
     }

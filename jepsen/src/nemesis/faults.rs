@@ -29,8 +29,9 @@ use super::{FaultScope, SkippedFault};
 
 /// A restarted node must be live within this time.
 const RESTART_LIVE_TIMEOUT: Duration = Duration::from_secs(45);
-/// How long to wait for a restarted node to be ready. Another fault may cut the node off from the
-/// leaders. In that case it is enough that the node passes its liveness check.
+/// How long to wait for a restarted node to be ready. The node may not get ready, because another
+/// fault may cut it off from the leaders. After this time, it is enough that it passes its liveness
+/// check.
 const RESTART_READY_TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -240,9 +240,9 @@ impl Nemesis {
 
 /// The victims of the current period: the nodes that its faults may take down.
 ///
-/// If the faults target the leader, the leader is looked up only once per period. The first fault
-/// makes another node the leader. If the second fault targeted that new leader, two of three nodes
-/// would be down.
+/// If the faults target the leader, the leader is looked up only once per period. A second lookup
+/// would be unsafe, because the first fault makes another node the leader. If the second fault
+/// targeted that new leader, two of three nodes would be down.
 #[derive(Debug, Default)]
 struct PeriodVictims(Option<Vec<u8>>);
 

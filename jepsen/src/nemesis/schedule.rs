@@ -77,7 +77,8 @@ pub struct ScheduleOptions {
 pub struct Victims {
     /// The node numbers.
     pub nodes: Vec<u8>,
-    /// Whether the first node is replaced at run time by the node that leads the most groups.
+    /// Whether the runner substitutes the node that leads the most groups for the first entry of
+    /// `nodes`.
     pub targets_leader: bool,
 }
 

@@ -2,8 +2,8 @@
 //! frames.
 //!
 //! A host's link is moved from the main bridge to a bridge of its own, and this process forwards
-//! frames between the two through TAP interfaces. It replaces `netem`, which many kernels lack, and
-//! needs no firewall rules.
+//! frames between the two bridges through TAP interfaces. The emulator is used instead of `netem`,
+//! which many kernels lack. It needs no firewall rules.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

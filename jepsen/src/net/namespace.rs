@@ -2,8 +2,11 @@
 //!
 //! All processes must share the same mounts, so that unmounting a disk takes effect for all of
 //! them. This module therefore avoids `ip -n` and `tc -n`, which hold a copy of all mounts while
-//! they run. If the harness cut a disk's power during that time, the copy would keep the file
-//! system in use, and it would still be shut down when the disk is mounted again.
+//! they run.
+//!
+//! The harness simulates a power cut by shutting a file system down and mounting it again. A copy
+//! of the mounts would keep the old file system in use, so the disk would still be shut down after
+//! the new mount.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -1,8 +1,9 @@
 //! Polls the nodes and records each group's leader and term as reported by a majority.
 //!
-//! The report shows the leaders and terms on its timeline, and a checker verifies that they never
-//! go backwards. That check relies on any two majorities overlapping, which is guaranteed only if
-//! they are taken from the same set of nodes. Nodes that join later are therefore not polled.
+//! The HTML report shows the leaders and terms on its timeline, and a checker verifies that they
+//! never go backwards. That check relies on any two majorities overlapping, which is guaranteed
+//! only if both are taken from the same set of nodes. Nodes that join later are therefore not
+//! polled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -82,7 +82,8 @@ fn git_commit(project: &Path) -> String {
     let Some(commit) = git(&["rev-parse", "--short=10", "HEAD"]) else {
         return "unknown".to_owned();
     };
-    // Ignore `docs/evidence`: earlier runs append to the ledger, which is not a source change.
+    // Look for uncommitted changes, but ignore `docs/evidence`. Earlier runs append their results
+    // to the ledger there, which does not change the source.
     let changes = git(&["status", "--porcelain", "--untracked-files=no", "--", ":!docs/evidence"]);
     if changes.is_none_or(|changes| changes.is_empty()) { commit } else { format!("{commit}+") }
 }

@@ -36,7 +36,8 @@ impl Servers {
             "fsync is free in {}; set TMPDIR to a disk",
             directory.path().display()
         );
-        // A server left over from another run would be measured in place of the new one.
+        // Make sure that no server from an earlier run still holds the ports, because that server
+        // would be measured in place of the new one.
         check_ports_are_free()?;
         Ok(Self { children: Vec::new(), directory })
     }
@@ -105,7 +106,8 @@ impl Servers {
         found
     }
 
-    /// Returns the context for an error of `system`, with the end of the servers' output.
+    /// Returns the text to attach to an error of `system`. It includes the last lines of the
+    /// servers' output.
     pub fn describe_failure(&self, system: &str) -> String {
         let log = fs::read_to_string(self.path(LOG)).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();

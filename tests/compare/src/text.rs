@@ -25,7 +25,8 @@ pub fn prepare() {
 pub fn generate(bytes: usize, due: Instant) -> String {
     let mut text = due.duration_since(*EPOCH).as_micros().to_string();
     while text.len() < bytes {
-        // A rank whose logarithm is uniform has a probability proportional to 1 / rank.
+        // Pick a word by Zipf's law. If the logarithm of the rank is uniformly distributed, then
+        // each rank has a probability proportional to 1 / rank.
         let rank = (VOCABULARY_WORDS as f64).powf(fastrand::f64()) as usize;
         text.push(' ');
         text.push_str(&WORDS[rank - 1]);

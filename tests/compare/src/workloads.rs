@@ -17,7 +17,8 @@ const PACED_PAIRS: u32 = 100;
 const GROUP_READERS: usize = 100;
 /// Messages in each conversation whose history is read.
 const HISTORY_MESSAGES: usize = 500;
-/// Where a client has many conversations, it sends this many messages to each in turn.
+/// In the workload with many conversations, a client sends this many messages to one conversation
+/// before it moves on to the next.
 const BURST_MESSAGES: usize = 4;
 /// The number of recipients in the workload with many conversations. It is large enough that no
 /// single recipient is a bottleneck.
@@ -40,7 +41,7 @@ pub struct Options {
     /// Number of clients in the workload that has the most clients.
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u16).range(1..=4000))]
     clients: u16,
-    /// Conversations of each of those clients, in the workload with many conversations.
+    /// Number of conversations per client, in the workload with many conversations.
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u16).range(1..=5000))]
     conversations: u16,
     /// Messages per second while the delivery time is measured.
@@ -49,7 +50,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns a time in which any working system finishes all workloads.
+    /// Returns a time limit that is long enough for any working system to finish all workloads.
     pub fn time_limit(&self) -> Duration {
         Duration::from_secs(600 + 20 * u64::from(self.seconds))
     }
@@ -88,8 +89,8 @@ pub async fn run(
     let history = run.history().await.context("history")?;
     let few = run.closed_loop(FEW_CLIENTS, servers).await.context("few clients")?;
     let mut many = run.closed_loop(clients.into(), servers).await.context("many clients")?;
-    // A client that is connected to the leader saves a network hop. So measure a single client on
-    // each of the three nodes, and average the results.
+    // Measure a single client on each of the three nodes, and average the results. The node
+    // matters, because a client that is connected to the leader saves a network hop.
     run.duration /= 3;
     let mut one_ms = 0.0;
     for _ in 0..3 {

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use fuzz::Target;
 
-/// An input that takes longer to decode is a failure: it would stall other clients.
+/// The time limit for decoding one input. A slower input counts as a failure, because on a real
+/// node it would stall other clients.
 const SLOW: Duration = Duration::from_millis(100);
 /// An input counts as slow only if it is slow this many times in a row, as the machine may be busy.
 const TRIES: usize = 5;

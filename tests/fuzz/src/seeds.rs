@@ -70,8 +70,11 @@ fn json_seeds() -> Vec<Vec<u8>> {
     ])
 }
 
-/// Returns inputs for `targets::nesting`. Each kind of layer gets three: one that uses it once, one
-/// that uses it very often, and one that puts it between other layers.
+/// Returns seed inputs for `targets::nesting`, three for each kind of nesting layer (such as an
+/// array).
+///
+/// The first seed uses the layer once, the second uses it very often, and the third puts it between
+/// other layers.
 fn nesting_seeds() -> Vec<Vec<u8>> {
     (0..5)
         .flat_map(|kind| [vec![1, kind, 1], vec![255, kind, 255], vec![110, kind, 1, 0, 120]])
@@ -122,8 +125,8 @@ fn config_seeds() -> Vec<Vec<u8>> {
     ])
 }
 
-/// Batches of records in the input format of `store::fuzzing::recover_checksummed_records`: kinds,
-/// groups, positions, payloads.
+/// Returns seed inputs for `store::fuzzing::recover_checksummed_records`. Each encodes batches of
+/// journal records, with their kinds, groups, positions and payloads.
 fn journal_seeds() -> Vec<Vec<u8>> {
     vec![
         vec![

@@ -23,8 +23,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Bootstraps a one-node cluster and claims its first operator, `ada`. The join token admits
-    /// `others` more nodes.
+    /// Bootstraps a one-node cluster, and registers its first operator, `ada`, with the claim
+    /// secret. The cluster's join token lets `others` more nodes join.
     pub fn bootstrap(home: &Home, first: TestNode, others: usize) -> Result<Cluster, String> {
         let others = others.to_string();
         let init =
@@ -50,8 +50,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts a node and waits until it serves. A node that joins is ready only later; see
-    /// [`TestNode::id_if_ready`].
+    /// Starts a node and waits until it serves requests. A node that joins the cluster is not yet
+    /// ready at that point; see [`TestNode::id_if_ready`].
     pub fn add(&mut self, mut node: TestNode, join: Option<&str>) -> Result<(), String> {
         node.try_start(&self.home, join)?;
         node.try_wait_until_serving(self.home.polling)?;

@@ -26,7 +26,7 @@ pub const PAIRS: usize = 4;
 /// A sender's pause between two messages.
 const SEND_INTERVAL: Duration = Duration::from_millis(15);
 /// A sender's pause between two messages while the test is not waiting for messages. It is longer
-/// because sending at the full rate would take half a core.
+/// than `SEND_INTERVAL`, because sending at that rate all the time would take half a core.
 const IDLE_SEND_INTERVAL: Duration = Duration::from_millis(75);
 /// The client's own send timeout plus a margin.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -79,7 +79,8 @@ pub struct SentMessages {
 pub enum Pace {
     /// Each sender waits for its acknowledgement, and then pauses.
     ClosedLoop,
-    /// The senders are spread over the nodes, and send regardless of responses.
+    /// The senders are spread over the nodes, and send at a fixed rate without waiting for
+    /// responses.
     OpenLoop {
         /// Messages per second, of all senders together.
         rate: f64,
@@ -92,7 +93,7 @@ pub enum Pace {
 #[derive(Default)]
 struct LoadState {
     is_stopped: bool,
-    /// The latency of each acknowledged message, and when it was due.
+    /// For each acknowledged message: its latency, and the time at which it was due to be sent.
     acked: Vec<(Duration, Instant)>,
     /// The number of acknowledgements that the test is waiting for.
     target: usize,
@@ -295,7 +296,8 @@ pub async fn read_history(
             consistency: Consistency::Linearizable,
         };
         let page = match client.history(query).await {
-            // A node that has just restarted responds only after it has caught up.
+            // Retry after a timeout, because a node that has just restarted responds only after it
+            // has caught up.
             Err(RequestError::Timeout) if Instant::now() < deadline => continue,
             result => result?,
         };

@@ -57,8 +57,8 @@ impl TestNode {
     /// Writes a configuration file that has the client, peer and operations addresses, followed by
     /// the text `config`.
     ///
-    /// `config` may start with more keys of the `[listen]` section. Each node of a home needs its
-    /// own `number`.
+    /// `config` may start with more keys of the `[listen]` section. Nodes that share `home` must
+    /// each have a different `number`.
     pub fn new(home: &Home, number: usize, addresses: [SocketAddr; 3], config: &str) -> TestNode {
         let dir = home.path.join(format!("site-{number}"));
         fs::create_dir_all(&dir).expect("a directory");
@@ -88,8 +88,10 @@ impl TestNode {
         TestNode::prepare_with(home, number, "")
     }
 
-    /// Like [`Self::prepare`], with `extra_config` appended. Journal segments are small, because
-    /// each node fills two with zeros and reads them at every start.
+    /// Like [`Self::prepare`], with `extra_config` appended to the configuration.
+    ///
+    /// The configuration makes journal segments small, because each node fills two segments with
+    /// zeros and reads them at every start.
     pub fn prepare_with(home: &Home, number: usize, extra_config: &str) -> TestNode {
         let config = format!(
             "[runtime]\nconnection_threads = 1\nraft_threads = 1\n[storage]\nsegment_bytes = 2097152\n\

@@ -10,8 +10,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 const FIRST_PORT: u32 = 20_000;
 /// Size of the port range. Linux's ephemeral ports start at 32768.
 const PORT_COUNT: u32 = 12_000;
-/// Offset between the first ports of consecutive process ids; larger than the number of ports that
-/// one process uses.
+/// Each test process starts allocating at a port derived from its process id. This is the distance
+/// between the start ports of consecutive ids.
+///
+/// It is larger than the number of ports that one process uses.
 const STRIDE: u32 = 1_009;
 
 /// Number of ports that this process has tried.

@@ -59,8 +59,8 @@ impl SmallDisk {
         let length = (free_kib(&self.mount_point) << 10).saturating_sub(mib << 20).to_string();
         let range_options = ["-o", &offset, "-l", &length].map(OsStr::new);
         let result = run("fallocate", &[&range_options[..], &[filler.as_os_str()]].concat());
-        // Nodes write concurrently, so the allocation may not fit. That is fine if the disk is
-        // meant to be full.
+        // Nodes may have used some of the free space since it was measured, so the allocation can
+        // fail. That is fine if the disk is meant to be completely full.
         assert!(result.is_ok() || mib == 0, "{result:?}");
     }
 

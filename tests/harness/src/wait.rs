@@ -17,11 +17,11 @@ pub struct Polling {
 }
 
 impl Polling {
-    /// The polling settings for tests. Many conditions start a process on each check, so a long
-    /// wait polls rarely.
+    /// The polling settings for tests. The interval grows large during a long wait, because many
+    /// conditions start a process each time they are checked.
     pub const TEST: Self = Self { timeout: TEST_TIMEOUT, interval_max: Duration::from_millis(500) };
-    /// The polling settings for measurement runs, which store gigabytes and report how long they
-    /// waited.
+    /// The polling settings for measurement runs. The timeout is long because these runs store
+    /// gigabytes. The interval is short because they report how long they waited.
     pub const MEASUREMENT: Self =
         Self { timeout: Duration::from_secs(300), interval_max: Duration::from_millis(100) };
 

@@ -1,5 +1,5 @@
-//! Takes and checks backups through a node's operations port. With either backend, a backup consists
-//! of real files.
+//! Takes and checks backups through a node's operations port. A backup consists of real files,
+//! whether the test cluster is real or simulated.
 
 use node::backup::{self, Error, RestoreSource, VerifyResult};
 use serde_json::Value;

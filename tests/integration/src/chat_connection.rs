@@ -202,9 +202,11 @@ impl ChatConnection {
         response["error"].clone()
     }
 
-    /// Confirms all messages up to `message`, by sending an item in which the field named by
-    /// `receipt_field` is true. `message` is either a received message or the acknowledgement of a
-    /// sent one.
+    /// Confirms all messages up to `message`, which is either a received message or the
+    /// acknowledgement of a sent one.
+    ///
+    /// `receipt_field` selects the kind of confirmation: it names the field that is set to true in
+    /// the item that is sent.
     ///
     /// # Panics
     /// If the connection is closed.

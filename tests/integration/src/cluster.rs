@@ -380,8 +380,8 @@ impl Cluster {
         self.node_ids().find(|node| self.is_running(*node)).expect("a node is running")
     }
 
-    /// Creates an operator account by claiming the cluster with a request that is signed with a
-    /// node's key. Returns the operator's token.
+    /// Creates an operator account and returns its token. It uses the procedure for claiming a
+    /// cluster, with a request that is signed with a node's key.
     pub async fn create_operator(&self, name: &str) -> String {
         let node = self.first_running();
         let signed =

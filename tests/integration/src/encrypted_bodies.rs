@@ -19,8 +19,8 @@ pub fn ciphertext_body(epoch: u64, bytes: &str) -> MessageBody {
     encrypted_body(epoch, sealed::Content::Message(Bytes::copy_from_slice(bytes.as_bytes())))
 }
 
-/// Builds a handshake that ends `epoch`, from a sender that knows the membership up to change
-/// number `change`.
+/// Builds a handshake (an MLS key change) that ends `epoch`. The sender claims to know the group's
+/// membership as of change number `change`.
 #[must_use]
 pub fn key_change_body(id: ConversationId, epoch: u64, change: u64, label: &str) -> MessageBody {
     handshake_body(epoch, mls_framing::handshake(id, epoch, change, label.as_bytes()))

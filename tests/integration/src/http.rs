@@ -137,7 +137,7 @@ pub async fn read_status(stream: &mut Box<dyn Stream>) -> u16 {
     head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status")
 }
 
-/// Sends the `remaining` bytes of a request. Returns `None` if there is no response.
+/// Sends the `remaining` bytes of a request and returns the response, or `None` if there is none.
 ///
 /// Reads while it writes, so it gets the response even if the server does not consume the whole
 /// body.

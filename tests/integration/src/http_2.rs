@@ -58,7 +58,8 @@ impl ExternalClient {
             .header("authorization", format!("Bearer {}", self.token))
             .body(())
             .expect("a valid request");
-        // The setting that enables extended CONNECT arrives in the server's first frame.
+        // Wait for the server's first frame, which carries the setting that enables extended
+        // CONNECT.
         while !client.is_extended_connect_protocol_enabled() {
             tokio::task::yield_now().await;
         }

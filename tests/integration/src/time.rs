@@ -79,8 +79,8 @@ fn warm_up() {
         user.open_chat().await.send_text_ok("warm-up", "m1", "hello").await;
         user.request_ok("GET", "/v1/search?q=hello", None).await;
     };
-    // If the warm-up panics, each later test runs it again. Each of them then reports the real
-    // cause instead of a poisoned `Once`.
+    // `call_once_force` makes each later test run the warm-up again if it panicked. Each of those
+    // tests then reports the real cause instead of a poisoned `Once`.
     WARM_UP.call_once_force(|_| {
         run_on_new_thread(
             Box::new(move || Box::pin(async move { chat_once().await })),

@@ -1,5 +1,6 @@
-//! Simulates an application that signs its own users' tokens (`auth.issuers`). Each key is derived
-//! from a one-byte seed. Initially, nodes trust the key of seed 1.
+//! Simulates a token *issuer*: an application that signs its own users' tokens (`auth.issuers`).
+//!
+//! Each signing key is derived from a one-byte seed. Initially, nodes trust the key of seed 1.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -150,8 +150,9 @@ async fn guesses_slow_only_unknown_addresses() {
             status => assert_eq!(status, 401),
         }
     }
-    // The second node also treats this client address as known, because the address is recorded in
-    // the account.
+    // The guesses above have triggered the rate limit for unknown addresses, but the owner's
+    // address may still try to sign in. The owner signed in at the first node. The second node
+    // knows that address too, because it is recorded in the account.
     let known = two.with_source_host(2);
     for _ in 0..3 {
         assert_eq!(known.sign_in("gina", "a typo").await.0, 401);

@@ -105,9 +105,9 @@ async fn unknown_user_and_wrong_password_get_the_same_response() {
                 cluster.api(node).send_json("POST /v1/sessions", credentials(user, password)).await;
             assert_eq!(response.status, 401);
             let mut headers = response.headers.clone();
-            // Leave out the headers that differ between any two requests. The rate limit header
-            // reveals nothing about the user: it depends only on the number of attempts from this
-            // address.
+            // Before comparing the responses, leave out the headers that differ between any two
+            // requests. It is safe to leave out the rate limit header: it depends only on the
+            // number of attempts from this address, so it reveals nothing about the user.
             headers.retain(|(name, _)| !["date", "ratelimit", "x-request-id"].contains(&&**name));
             let mut problem = expect_problem(&response);
             problem["request_id"].take();

@@ -123,8 +123,10 @@ async fn claimed_cluster_without_its_ca_key_refuses_to_issue_join_tokens() {
     }
 }
 
-/// Asserts that the cluster API serves this node's readiness and all the metrics that its
-/// operations port serves. The cluster API is the one that other machines can reach.
+/// Asserts that the cluster API serves this node's readiness, and all the metrics that its
+/// operations port serves.
+///
+/// This matters because the cluster API, not the operations port, is what other machines can reach.
 async fn assert_metrics_and_readiness_served(cluster: &Cluster, node: u64, token: &str) {
     let described = |page: &str| -> BTreeSet<String> {
         page.lines().filter(|line| line.starts_with("# HELP ")).map(str::to_owned).collect()

@@ -46,7 +46,8 @@ async fn keys_work_on_every_node_until_revoked_and_leave_an_audit_trail() {
     let audit = operator.get("/v1/cluster/audit?actor=tester").await;
     assert!(audit.to_string().contains("API key feed revoked"), "{audit}");
 
-    // Without a quorum a node cannot know whether the key was revoked.
+    // Without a quorum, a node cannot know whether the key was revoked, so it must stop accepting
+    // the key.
     (1..=3).for_each(|node| cluster.kill(node));
     holds_after(REVOCATION_DELAY, "the key is no longer accepted", async || {
         problem_code(&key.via(cluster.plain_address(5)), REQUEST).await == "unavailable"

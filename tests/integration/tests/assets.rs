@@ -197,8 +197,8 @@ async fn only_the_uploader_and_recipients_can_read_an_asset() {
     for node in cluster.node_ids() {
         assert_eq!(status(&ben.via(cluster.plain_address(node))).await, 200, "node {node}");
     }
-    // Now ben can forward it, even as an absolute URL. The origin is stripped, because the
-    // recipient may use another node.
+    // Now that ben has received the asset, he can forward it, even as an absolute URL. The server
+    // strips the URL's origin, because the recipient may use another node.
     let absolute = format!("https://127.0.0.1:7400{uri}");
     let item = with_attachments(&ben_chat, "acc-cara", "2", &[&absolute]);
     let ack = ben_chat.send_ok(item.clone()).await;
@@ -376,8 +376,9 @@ async fn concurrent_upload_limit_applies_per_account() {
 
 #[cluster_test]
 async fn unreferenced_assets_are_deleted_and_release_their_quota() {
-    // Long enough for `unsent_seconds` to pass twice: once until the asset's grant is removed, and
-    // once until the asset itself is. Each period is followed by a sweep.
+    // An asset that is never sent is removed in two steps: first its grant (the permission to read
+    // it), then the asset itself. Each step takes `unsent_seconds` plus a sweep. This delay is long
+    // enough for both.
     const COLLECTION_DELAY: Duration = Duration::from_secs(8);
     let cluster = Cluster::builder()
         .config("[assets]\nsweep_seconds = 1\nunsent_seconds = 3\n")
@@ -411,7 +412,8 @@ async fn unreferenced_assets_are_deleted_and_release_their_quota() {
     .await;
     assert_eq!(get(&anna, &sent, &[]).await.status, 200, "a message references the asset");
 
-    // Deleting that message deletes the asset, and only then is the whole quota free.
+    // Deleting the message that references the remaining asset also deletes that asset. Only then
+    // is the whole quota free.
     let message = ack["canonicalId"].as_str().expect("a canonical id");
     anna.request_ok("DELETE", &format!("/v1/messages/{message}"), None).await;
     holds_after(COLLECTION_DELAY, "every node deletes the blob", async || {

@@ -34,7 +34,8 @@ async fn oversized_frame_closes_the_connection_and_oversized_text_is_refused() {
 
 #[cluster_test]
 async fn invalid_tokens_are_refused_everywhere() {
-    // Use a cluster of one node, because it refuses the tokens of an ended session at once.
+    // Use a cluster of one node, because a single node refuses the tokens of an ended session at
+    // once, with no delay for replication.
     let cluster = Cluster::builder().nodes(1).start().await;
     let alice = cluster.create_user(1, "alice").await;
     let mut forged = alice.token.clone();

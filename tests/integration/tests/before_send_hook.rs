@@ -49,7 +49,8 @@ fn last_type(endpoint: &mut MockServer) -> Value {
     last.expect("the hook was called").json()["type"].take()
 }
 
-/// Sends Ann the handshake that ends `epoch`. Returns "stored" or the problem's code.
+/// As `eve`, sends Ann the MLS handshake that ends `epoch`. Returns "stored", or the error code if
+/// the handshake is refused.
 async fn send_handshake(eve: &RestClient, epoch: u64) -> String {
     let user = |name| UserId::parse(name).expect("valid");
     let conversation = ConversationId::direct(&user("ann"), &user("eve"));

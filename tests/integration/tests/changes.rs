@@ -238,8 +238,8 @@ async fn device_receives_unconfirmed_changes_after_their_messages() {
     let second = anna_chat.send_text_ok("dev-ben", "m2", "two").await;
     assert_eq!(anna_chat.request_change(edit_op(&second, "c2", "two!")).await["change"], json!(2));
     assert_eq!(anna_chat.request_change(react_op(&first, "c3", "+1")).await["change"], json!(3));
-    // On reconnect, the device first gets the missed message with its current text, then the
-    // changes.
+    // On reconnect, the device first gets the message that it missed, with the current text. Then
+    // it gets the change events.
     let mut reconnected = ben.via(cluster.plain_address(3)).resume_chat("").await;
     let frame = reconnected.next_frame().await;
     let message = payload_items(&frame).into_iter().find(|item| item["sequence"] == json!(3));
@@ -256,7 +256,7 @@ async fn device_receives_unconfirmed_changes_after_their_messages() {
         "live changes follow the catch-up"
     );
 
-    // A new device starts at the end of the change log.
+    // A new device gets no old changes: it starts at the end of the conversation's list of changes.
     let new_device = ben.new_device("late").await;
     let mut new_device = new_device.open_chat().await;
     assert_eq!(anna_chat.request_change(react_op(&second, "c5", "!")).await["change"], json!(5));
@@ -359,8 +359,8 @@ async fn client_without_change_support_gets_known_frames_and_no_replay() {
     for (node, last) in [(1, 3), (2, 4)] {
         let mut ben_chat = ben.via(cluster.plain_address(node)).open_chat().await;
         rename(&format!("On {node}")).await;
-        // If this node applies an earlier change only after the connection has opened, the
-        // connection may receive that change too.
+        // Only check that the first change is not replayed. A more recent change may legitimately
+        // arrive, if this node applies it only after the connection has opened.
         let received_numbers = change_numbers(&ben_chat.changes_until(last).await);
         assert!(
             !received_numbers.contains(&1),
@@ -505,8 +505,8 @@ async fn hidden_read_receipt_appears_as_delivered_to_the_sender() {
     ben_chat.confirm(&message, "read").await;
     with_timeout(async {
         while phone.next_frame().await["read"]["sequence"] != json!(1) {
-            // Skip frames until the phone learns of the read. The receipt is hidden from other
-            // users, but not from ben's own devices.
+            // Skip frames until ben's phone learns that he has read the message. The read receipt
+            // is hidden from other users, but not from ben's own devices.
         }
     })
     .await;
@@ -620,7 +620,8 @@ async fn changes_survive_a_rolling_restart() {
         cluster.start_node(node);
         cluster.wait_ready(node).await;
     }
-    // A retry is still deduplicated, and the next change gets the next number.
+    // After the restarts, a retry is still deduplicated, and a new change gets the next change
+    // number.
     let body = json!({ "messageText": "hello", "changeId": "c1" });
     let via_node = anna.via(cluster.plain_address(2));
     assert_eq!(

@@ -38,7 +38,7 @@ async fn channel_serves_more_members_than_a_group() {
     invite(&owner, &ben.rest(), &cat.rest()).await;
     remove(&owner, &ben, &cat).await;
 
-    // The last reader's member row sorts after those of all other members.
+    // Check with the last reader, whose member row sorts after those of all other members.
     let last = backend.as_user(&readers[READERS - 1]);
     holds_after(Duration::from_secs(1), "the channel is listed", async || {
         !entry(&last).await.is_null()
@@ -147,9 +147,9 @@ async fn remove(owner: &RestClient, ben: &ExternalClient, cat: &ExternalClient) 
     let ben = &ben.rest();
     owner.ok(&format!("DELETE {MEMBERS}/ben"), json!({})).await;
     owner.ok("POST /v1/messages", post("secret")).await;
-    // Ben and Cat are connected to the same node. Once Cat has the post, that node has delivered
-    // it. If Ben wrongly received the post, it would therefore arrive before the direct message
-    // that is sent next.
+    // Check that Ben, who was removed, does not get the post. Ben and Cat are connected to the same
+    // node, so once Cat has the post, that node has delivered it. If Ben had wrongly received the
+    // post, it would arrive before the direct message that is sent next.
     cat_chat.wait_for_item(|item| item["messageText"] == "secret").await;
     let direct = json!({ "receiverId": "ben", "messageId": "direct", "messageText": "direct" });
     owner.ok("POST /v1/messages", direct).await;

@@ -58,8 +58,11 @@ impl Team {
             .collect()
     }
 
-    /// Fills Ben's conversation list with other groups, and waits until the entry of the original
-    /// group is dormant. A channel's entry never becomes dormant.
+    /// Fills Ben's conversation list with other groups, and waits until the list entry of the
+    /// original group is dormant.
+    ///
+    /// A *dormant* entry holds a summary of its idle conversation, so that requests need not look
+    /// the conversation up. Any other entry is *live*. A channel's entry never becomes dormant.
     async fn wait_until_dormant(&self) {
         for _ in 0..33 {
             self.ben.ok("POST /v1/groups", json!({ "name": "filler" })).await;
@@ -69,8 +72,8 @@ impl Team {
         // entries and the channel's entry are left.
         let is_dormant = async || token_of(&self.ben).await.len() <= 24 + 8 * 33;
         assert!(!is_dormant().await);
-        // The node examines the list only when a request arrives. Wait until every entry is idle,
-        // and then make such a request.
+        // The node looks for idle entries only when a request arrives. So wait until every entry is
+        // idle, and then make a request.
         advance(Duration::from_secs(31)).await;
         token_of(&self.ben).await;
         holds_after(Duration::from_secs(35), "the entries are dormant", is_dormant).await;
@@ -148,8 +151,8 @@ async fn badge_follows_the_level_whether_an_entry_is_live_or_dormant() {
         json!({ "kind": "channel", "groupId": "open", "posting": "members", "members": ["ben"] });
     team.ann.ok("POST /v1/groups", open).await;
     assert_eq!(team.ben.refusal_code("POST /v1/messages", loud).await, "not_allowed");
-    // The rule also applies to the first message of a direct conversation, which is sent before the
-    // conversation exists.
+    // The restriction on `mentionAll` also applies to the first message of a direct conversation,
+    // which is sent before the conversation exists.
     let first =
         json!({ "receiverId": "ann", "messageId": "d", "messageText": "@all", "mentionAll": true });
     assert_eq!(team.ben.refusal_code("POST /v1/messages", first).await, "not_allowed");
@@ -295,8 +298,8 @@ async fn deleted_history_is_gone_from_every_read_and_nobody_else_notices() {
                 break;
             }
         }
-        // If a retry of an earlier deletion request arrives late, it does not hide messages that
-        // are newer than that request.
+        // Simulate a late retry of an earlier request to delete the history. It must not hide
+        // messages that are newer than that request.
         team.ben.ok(&format!("DELETE {}/history?upTo=1", path(kind)), json!({})).await;
         assert_eq!(team.entry(kind).await["clearedUpTo"], 2);
         team.ben.ok(&format!("PUT {}/read", path(kind)), json!({ "sequence": 3 })).await;

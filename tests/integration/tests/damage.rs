@@ -129,7 +129,8 @@ fn three_replicas_that_are_damaged_in_different_conversations_repair_each_other(
 fn replica_that_is_behind_repairs_a_range_that_both_others_have_lost_and_added_to() {
     run_with_seed(1, async || {
         let (mut cluster, ann) = start(3, MESSAGES).await;
-        // The index of message ids is sorted by hash, so new rows fall between the old ones.
+        // Pick a row in the index of message ids to damage later. That index is sorted by hash, so
+        // the rows of new messages fall between the old ones.
         let ids = |byte| keys::message_ref_range(conversation("bob"), MessageIdHash([byte; 10]));
         let index = store::KeyRange::new(ids(0x80).start, ids(0xff).end);
         let first = cluster.open_tables(1).view(index).and_then(|mut rows| rows.next());
@@ -157,8 +158,9 @@ fn sends_that_need_a_lost_row_on_each_replica_succeed() {
         let (mut cluster, ann) = start(3, MESSAGES).await;
         cluster.stop_all().await;
         for (id, partner) in (1..).zip(PARTNERS) {
-            // Mark the row as lost instead of flipping a bit. Several head rows share a block, so a
-            // flipped bit would destroy the same heads on every node.
+            // Mark the conversation's head (its summary row) as lost instead of flipping a bit.
+            // Each node must lose a different head. But several heads share a block, so a flipped
+            // bit would destroy the same heads on every node.
             let head = store::KeyRange::with_prefix(&keys::head(conversation(partner)));
             cluster.open_tables(id).mark_lost(&head).expect("the disk works");
         }

@@ -15,7 +15,8 @@ use tests::{
 const MESSAGES: usize = 2000;
 /// How long a device's rows are kept after its session has ended.
 const DEVICE_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// The time within which a cleanup finishes, even if one pass fails and has to be repeated.
+/// The time within which the background cleanup after a deletion finishes, even if one pass fails
+/// and has to be repeated.
 const CLEANUP_TIME: Duration = Duration::from_secs(5);
 
 fn path_of(message: &Value) -> String {
@@ -71,7 +72,8 @@ async fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     ann.ok("POST /v1/groups", json!({ "groupId": "team", "members": ["bob"] })).await;
     bob.ok("POST /v1/groups", json!({ "groupId": "old", "members": ["ann"] })).await;
 
-    // Ann writes in a group that she leaves, in one that she owns, and to Bob.
+    // Ann writes in three conversations: a group that she then leaves, a group that she owns, and
+    // her direct conversation with Bob.
     let sent_file = upload(&ann).await;
     let unsent_file = upload(&ann).await;
     ann.send_to_group("old", "secret of the past", json!({ "messageId": "past" })).await;
@@ -182,8 +184,8 @@ async fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     assert_eq!(bob.get(&first).await["readBy"], json!(["bob"]));
     assert_eq!(bob.refusal_code(&format!("GET {sent_file}"), json!({})).await, "not_found");
 
-    // The only sender states left are Bob's three: one in each group, and one in his direct
-    // conversation with Ann.
+    // A conversation keeps a *sender state* row for each device that has sent to it. Only Bob's
+    // three rows must be left: one in each group, and one in his direct conversation with Ann.
     assert_rows(&cluster, is_sender_state, 3);
     cluster.stop_all().await;
     for node in cluster.node_ids() {
@@ -255,8 +257,8 @@ async fn erasure_reaches_the_channels_that_a_user_owns_or_reads() {
     let deleted = backend.ok("DELETE /v1/admin/users/me?messages=erase", json!({})).await;
     assert_eq!(deleted["state"], "deleted");
     assert_deletion_finishes(&backend, "me", "erase").await;
-    // The erasure finds the user's channels through the user's conversation list. A channel's list
-    // entry may arrive only after the erasure's first pass.
+    // Allow time for a second pass of the erasure. It finds the user's channels through the user's
+    // conversation list, and a channel may be added to that list only after the first pass.
     holds_after(Duration::ZERO, "the post is erased and the user has left", async || {
         bob.messages("/messages/owned").await[0]["deleted"] == true
             && bob.get("/v1/groups/owned").await["memberCount"] == 1

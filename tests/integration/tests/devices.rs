@@ -188,7 +188,8 @@ async fn login_without_other_sessions_receives_all_undelivered_messages() {
     chat.confirm(&received[3], "delivered").await;
     assert_becomes(&anna, &received[3], "delivered").await;
 
-    // The same holds for a user who has registered but never logged in.
+    // A user who has registered but never logged in also gets the waiting messages on their first
+    // device.
     let account = json!({ "userId": "anew-cara", "password": tests::PASSWORD });
     anna.request_ok("POST", "/v1/users", Some(&account)).await;
     let stored = anna_chat.send_text_ok("anew-cara", "c-1", "c 1").await;
@@ -239,8 +240,8 @@ async fn a_senders_other_devices_receive_like_any_recipient() {
             .iter()
             .all(|message| message["senderId"] == "dup-anna" && message["receiverId"] == "dup-ben")
     );
-    // The sending connection gets only acknowledgements, so the next message it receives is from
-    // the other device.
+    // The connection that sent the messages gets only their acknowledgements, not the messages
+    // themselves. So the next message that it receives must be the one from the other device.
     other.send_text_ok("dup-ben", "a-4", "a 4").await;
     assert_eq!(texts_and_seqs(&first.next_messages(1).await), numbered("a", 4, 4));
     assert_eq!(

@@ -348,8 +348,8 @@ async fn messages_are_refused_after_a_removal_until_the_keys_change() {
     remove("put-dan").await;
     let due = ben_conn.send(to_group("rem"), "m2", ciphertext_body(1, "not cara")).await;
     assert_eq!(refusal_code(due), expected_code("rekey_due", 0));
-    // Ben knows of only one of the removals, so his handshake would give the new keys to Dan, who
-    // was removed too.
+    // Ben's handshake says that he knows of only the first of the two removals. It would give the
+    // new keys to Dan, who was removed too, so it must be refused.
     let unaware = ben_conn.send(to_group("rem"), "h1", key_change_body(cid, 1, 1, "ben")).await;
     assert_eq!(refusal_code(unaware), expected_code("stale_members", 2));
     assert_eq!(

@@ -97,10 +97,11 @@ async fn receive(
     delivered
 }
 
-/// Asserts that a batch which the endpoint refused is sent again with the same `webhook-id`.
+/// Asserts that a batch of events which the endpoint refused is sent again with the same
+/// `webhook-id`.
 ///
-/// A new leader may batch the events differently, and leadership can move back to a restarted node
-/// at any time. A few ids may therefore never be repeated, and the check tolerates that.
+/// The check tolerates a few ids that are never repeated. That can happen because a new leader may
+/// batch the events differently, and leadership can move back to a restarted node at any time.
 async fn assert_retry_keeps_its_id(endpoint: &mut MockServer) {
     let mut refused = BTreeMap::new();
     while refused.len() < 4 {

@@ -20,7 +20,8 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enough for a node to find its peers and their leaders after a partition has healed.
 const HEALING_DELAY: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// More than the number of shards, so that the conversations spread over all of them.
+/// The number of conversations. It is larger than the number of shards, so that the conversations
+/// spread over all shards.
 const CONVERSATIONS: usize = 6;
 /// The minimum number of rounds that the test sends while a node stops.
 ///
@@ -157,8 +158,8 @@ async fn rolling_restart_loses_no_acknowledged_message() {
     }
 }
 
-/// The client pipelines messages without order numbers. They must be stored in the order in which
-/// they arrived.
+/// The client sends messages without waiting for their acknowledgements, and without numbering
+/// them. The messages must be stored in the order in which they arrived.
 #[cluster_test]
 async fn unnumbered_messages_keep_their_order_across_leader_changes() {
     let mut cluster = Cluster::start().await;

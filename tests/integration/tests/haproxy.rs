@@ -23,8 +23,8 @@ use tokio_rustls::client::TlsStream;
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The last byte of the attacker's address.
 const ATTACKER_HOST: u8 = 66;
-/// Extra config for the nodes. `LIMITS` limits the sign-in rate per address. `LISTEN` sets the
-/// connection limit per address below the number of connections that the proxy opens.
+/// Extra config for the nodes. `LIMITS` limits the sign-in rate per address. `LISTEN` sets a
+/// connection limit per address that is lower than the number of connections that the proxy opens.
 const LIMITS: &str = "[limits]\nsign_in = { per_second = 1, burst = 100 }\n";
 const LISTEN: &str = "[listen]\ntrusted_proxies = [\"127.0.0.1/32\"]\n\
                       connections_per_address_max = 3\n";

@@ -11,7 +11,8 @@ async fn send(chat: &mut ChatConnection, text: &str, mut item: Value) -> Value {
     chat.send_ok(item).await
 }
 
-/// Checks the response to `GET path` once a retention period of one second has taken effect.
+/// Asserts that the response to `GET path` satisfies `holds`, after allowing time for a retention
+/// period of one second to take effect.
 async fn expect_soon(user: &RestClient, path: &str, holds: impl Fn(&Value) -> bool) {
     let request = format!("GET {path}");
     holds_after(Duration::from_secs(3), &request, async || {

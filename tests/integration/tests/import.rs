@@ -165,7 +165,8 @@ async fn ids_that_somebody_took_before_the_import_get_no_history() {
         assert_eq!(ann.call("POST /v1/groups", body).await.0, 201);
     }
     cluster.create_user(1, "squatter").await;
-    // This group has no recorded origin, like groups that were created by version 0.1.
+    // This group has no record of who chose its id (its origin), like the groups that version 0.1
+    // created.
     backend
         .as_user("ann")
         .ok("POST /v1/groups", json!({ "groupId": "old", "members": ["bob"] }))

@@ -1,8 +1,11 @@
 //! Tests accounts whose conversation list is too long for a node to read in full
 //! (`docs/design/inbox.md`).
 //!
-//! They cover pages, filters, changes, and delivery from conversations whose entries have become
-//! dormant.
+//! In such a list, the entry of an idle conversation becomes *dormant*: it holds a summary of the
+//! conversation, so that requests need not look the conversation up. Any other entry is *live*.
+//!
+//! The tests cover pages, filters, requests for what has changed in the list, and delivery from
+//! conversations whose entries are dormant.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -98,7 +101,10 @@ impl Support {
     }
 
     /// Adds empty groups until the agent's list is crowded. Then waits until every entry is
-    /// dormant, so that tokens no longer have to describe any live entry.
+    /// dormant.
+    ///
+    /// The list's token shows when that is the case: it grows with each live entry, and has its
+    /// minimum length if there is none.
     async fn wait_until_dormant(&self) {
         for _ in 0..=LIVE_MAX {
             self.api.ok("POST /v1/groups", json!({})).await;
@@ -120,7 +126,9 @@ fn customers_of(page: &Value) -> Vec<usize> {
     page["conversations"].as_array().expect("a list").iter().filter_map(customer).collect()
 }
 
-/// Connects, and returns the frames up to the end of the backlog.
+/// Connects, and returns the connection and the frames up to the end of the backlog of missed
+/// messages. `heads` asks the node to send each conversation's latest seq instead of a long
+/// backlog.
 async fn connect(client: &ExternalClient, heads: bool) -> (ChatConnection, Vec<Value>) {
     let mut chat = client.open_chat_unauthenticated("?encoding=text").await;
     chat.send_raw(&json!({ "token": client.token, "resume": "", "heads": heads }).to_string())
@@ -148,8 +156,8 @@ async fn pages_filters_and_total_agree_whether_conversations_are_active_or_dorma
     }
     advance(Duration::from_secs(1)).await;
     let mut unread_messages = CUSTOMERS - 2;
-    // Check the list in four states: all entries are active; all are dormant; one is active and has
-    // an outdated summary; and all are dormant again.
+    // Check the list in four states: all entries are live; all are dormant; one is live again and
+    // has an outdated summary; and all are dormant again.
     for (waits, writer) in [(false, None), (true, None), (false, Some(4)), (true, None)] {
         if waits {
             support.wait_until_dormant().await;
@@ -248,13 +256,13 @@ async fn spammer_adds_few_channels_and_a_block_removes_those_that_were_never_use
         spammer.ok(&format!("PUT /v1/groups/{group}/members/ann"), json!({ "role": role })).await;
     }
     spammer.ok("DELETE /v1/groups/spam3/members/eve", json!({})).await;
-    // The last owner of a channel with other members cannot leave it by herself, so make Ann the
-    // only owner of this channel.
+    // Make Ann the only owner of this channel. That is a special case for the block below, because
+    // the last owner of a channel that has other members cannot simply leave it.
     spammer.ok("PUT /v1/groups/spam4/members/ann", json!({ "role": "owner" })).await;
     spammer.ok("PUT /v1/groups/spam4/members/eve", json!({ "role": "member" })).await;
 
-    // A channel stays in Ann's list if she has pinned it or read it, even if she has read only
-    // posts from before she joined.
+    // When Ann blocks the spammer below, a channel stays in her list if she has pinned it or read
+    // it. That holds even if she has read only posts from before she joined.
     spammer.ok("DELETE /v1/groups/spam0", json!({})).await;
     advance(Duration::from_secs(2)).await;
     let old = spammer.ok("POST /v1/groups", json!({ "kind": "channel", "groupId": "old" })).await;
@@ -306,8 +314,8 @@ async fn encrypted_conversations_are_listed_without_the_others() {
     let mut agent = BinaryClient::open(support.api.address, support.api.token.as_deref()).await;
     let handshake = key_change_body(id, 0, 0, "keys");
     agent.send(To::Receiver("c5".to_owned()), "keys", handshake).await.expect("it is stored");
-    // Check twice: first while the entry is active and its summary predates the handshake, and then
-    // when it is dormant.
+    // Check twice: first while the list entry is live and its summary is older than the handshake,
+    // and then when the entry is dormant.
     for _ in 0..2 {
         assert_eq!(support.listed("&encrypted=true").await, [5]);
         assert_eq!(support.listed("&encrypted=false").await.len(), CUSTOMERS - 1);
@@ -400,8 +408,9 @@ async fn hidden_read_changes_nothing_in_the_list_of_another_member() {
     }
     assert_eq!(ben.rest().get("/v1/unread").await["messages"], 1);
 
-    // A hidden read receipt changes only the reader's own conversation list. A message sent shortly
-    // after that receipt must still be reported as a change to all members.
+    // A read receipt that is hidden from other users changes only the reader's own conversation
+    // list. Check that a message sent shortly after that receipt is still reported to all members
+    // as a change in their lists.
     chat.confirm(&messages[1], "read").await;
     advance(Duration::from_millis(250)).await;
     ben.rest().send_to_group("team", "reply", json!({})).await;

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use tests::{Cluster, RestClient, advance, cluster_test, holds_after, str_field};
 
 const IMAGE: &[u8] = b"\x89PNG\r\n\x1a\nbike";
-/// Enough groups that the conversation list does not count as a short list, so its idle entries
-/// become dormant.
+/// The number of groups to create. It is large enough that the conversation list does not count as
+/// short, so the entries of idle conversations become *dormant* (served from a stored summary).
 const TICKETS: usize = 40;
 
 /// A cluster with the users `ann`, `ben` and `cat`.
@@ -63,8 +63,8 @@ impl Shop {
         }
     }
 
-    /// Waits until no entry of Ann's list is live. That is the case when the list's token has its
-    /// minimum length.
+    /// Waits until every entry of Ann's conversation list is dormant. The list's token grows with
+    /// each entry that is not dormant, so this waits until the token has its minimum length.
     async fn wait_until_dormant(&self) {
         let is_dormant =
             async || str_field(&self.ann.get("/v1/conversations").await, "token").len() <= 24;

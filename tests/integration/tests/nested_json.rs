@@ -1,5 +1,7 @@
-//! Tests that no JSON input overflows a node's stack. The key that `serde_json` reserves must be
-//! refused in custom data, but treated as ordinary text inside a string.
+//! Tests that no JSON input overflows a node's stack.
+//!
+//! `serde_json` reserves one object key (`KEY`), whose string value it parses as more JSON. The
+//! node must refuse that key in custom data, but treat it as ordinary text inside a string.
 
 use std::time::Duration;
 

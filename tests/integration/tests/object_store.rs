@@ -12,7 +12,8 @@ use tests::backups::{backup_status, start_backup};
 use tests::http::HttpResponse;
 use tests::{Cluster, RestClient, expect_problem, ports::free, wait_until};
 
-/// More than one part of a multipart upload, and not a multiple of the part size.
+/// The size of the test asset. It needs more than one part of a multipart upload, and is not a
+/// multiple of the part size.
 const ASSET_BYTES: usize = (17 << 20) + 5;
 
 /// The S3 server process, killed on drop.
@@ -116,7 +117,8 @@ async fn back_up(cluster: &Cluster) -> Option<String> {
     backup_status(cluster, 1).await["failed"]["reason"].as_str().map(str::to_owned)
 }
 
-/// Returns the start times of node 1's newest backup and newest copied backup, from its metrics.
+/// Returns two start times from node 1's metrics: that of its newest backup, and that of the newest
+/// backup that it has copied to the object store.
 async fn backup_timestamps(cluster: &Cluster) -> [String; 2] {
     let page = cluster.metrics(1).await;
     ["newest", "copied"].map(|which| {

@@ -85,8 +85,9 @@ async fn count_costs() {
     let written = after.rows.iter().filter(|(key, value)| before.rows.get(*key) != Some(value));
     let written = Vec::from_iter(written.map(|(key, _)| keys::parse(key).expect("a valid key")));
     assert!(!written.iter().any(|key| matches!(key, Key::ListEntry(..) | Key::ListHead(_))));
-    // Each message may write two rows. Each burst may write five more: the head, the unread block,
-    // a sender state, a cursor and the storage usage.
+    // Each message may write two rows. Each burst of messages may write five more: the
+    // conversation's head (its summary row), a block of the index of unread messages, the sender's
+    // state, a cursor and the storage usage.
     assert!(written.len() <= bursts * (2 * BURST + 5), "{} rows", written.len());
     assert!(file_reads <= (bursts * BURST) as u64, "{file_reads} reads of table files");
 }

@@ -8,14 +8,16 @@ use tests::{Cluster, advance, cluster_test, payload_items, with_timeout};
 
 use crate::status::assert_becomes;
 
-/// A node that does not hold a shard may repeat the status updates of the last second or two to a
-/// new connection (decision 0069). After this pause, it sends only those that the client missed.
+/// A pause after which a new connection gets only the status updates that the client missed.
+///
+/// Without the pause, a node that does not hold the shard may also repeat the status updates of the
+/// last second or two (decision 0069).
 const REPEAT_WINDOW: Duration = Duration::from_secs(3);
 
-/// The number of conversations of the user who reconnects. It exceeds the number that a node treats
-/// as recent.
+/// The number of conversations of the user who reconnects. It is larger than the number of
+/// conversations that a node treats as recent.
 const CONVERSATIONS: usize = 80;
-/// Number of reconnects with a token, and of those without one.
+/// How often the test reconnects with a token, and how often it reconnects without one.
 const RECONNECTS: usize = 5;
 
 fn sorted_texts(frames: &[Value]) -> Vec<String> {
@@ -199,7 +201,8 @@ async fn resume_token_from_a_stopping_node_works_on_another_node() {
     let mut ben_chat = ben.via(cluster.plain_address(2)).resume_chat(&go_away.0).await;
     assert!(!ben_chat.was_reset());
     assert_eq!(sorted_texts(&ben_chat.next_resume_token().await.1), ["m2"]);
-    // A restarted node sends the same messages, whether or not it can still resume from that token.
+    // After its restart, node 3 must send the same messages as node 2, whether or not it can still
+    // resume from the token that it issued before.
     cluster.start_node(3);
     cluster.wait_ready(3).await;
     let mut ben_chat = ben.via(cluster.plain_address(3)).resume_chat(&go_away.0).await;

@@ -23,8 +23,8 @@ async fn send_to_group(chat: &mut ChatConnection, group: &str, id: &str) -> Valu
     chat.send_ok(item).await
 }
 
-/// Asserts that the history reports in time that all messages up to `seq` have expired. Returns
-/// that page.
+/// Asserts that, within `EXPIRY_DELAY`, a page of history reports all messages up to `seq` as
+/// expired. Returns that page.
 async fn assert_expires(client: &ExternalClient, name: &str, seq: u64) -> Value {
     let mut page = Value::Null;
     holds_after(EXPIRY_DELAY, "the messages expire", async || {

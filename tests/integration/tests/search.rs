@@ -96,7 +96,8 @@ async fn search_returns_only_messages_that_the_user_may_read() {
     assert_refused(&ben, &conversation_search, 403, "not_a_member").await;
 }
 
-/// Returns the texts and the cursor of the first one-message page.
+/// Searches for `word` with a page size of one message. Returns the texts and the cursor of the
+/// first page.
 async fn first_page(client: &ExternalClient, route: &str, word: &str) -> (Vec<String>, Value) {
     let path = format!("{route}?q={word}&limit=1&consistency=local");
     let page = client.request_ok("GET", &path, None).await;

@@ -124,8 +124,8 @@ async fn account_gets_a_share_of_the_calls_to_a_slow_hook() {
     hook.next_request().await;
     advance(Duration::from_secs(2)).await;
     let calls = 1 + std::iter::from_fn(|| hook.try_next_request()).count() as u64;
-    // Each hook call that times out allows another one to start, so the limit grows with the
-    // elapsed time.
+    // Each hook call that times out lets another one start, so the total number of calls that is
+    // allowed grows with the elapsed time.
     let allowed = SHARE * (1 + started_at.elapsed().as_secs() / HOOK_TIMEOUT_S);
     assert!(calls <= allowed, "{calls} calls, of which {allowed} are allowed");
 

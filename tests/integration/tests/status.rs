@@ -11,13 +11,13 @@ use tests::{
 
 use crate::sessions::all_nodes_respond;
 
-/// Enough for a healthy cluster to commit a write that gets no response, such as a confirmation,
-/// and to apply it on every node.
+/// Enough time for a healthy cluster to commit a write and apply it on every node. Tests wait this
+/// long after a write that gets no response, such as a confirmation.
 pub(crate) const UPDATE_DELAY: Duration = Duration::from_millis(200);
 /// A user must be reported offline within this time of their last activity.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(6);
-/// The number of frames, of `MESSAGES_PER_FRAME` messages each, that the test acknowledges with a
-/// single confirmation.
+/// The number of frames that the test sends, each with `MESSAGES_PER_FRAME` messages. A single
+/// confirmation then covers all of these messages.
 const FRAMES: u64 = 4;
 const MESSAGES_PER_FRAME: u64 = 100;
 
@@ -475,7 +475,8 @@ async fn presence_is_visible_only_while_users_share_a_group() {
         anna.request_ok("POST", "/v1/groups/met-crew/invitations", Some(&json!({}))).await;
     ben.request_ok("POST", "/v1/invitations", Some(&invitation)).await;
     for (client, user) in [(&anna, "met-ben"), (&ben, "met-anna")] {
-        // A user's list of groups is updated shortly after the group itself.
+        // Members of a group may see each other's presence. That takes effect with a delay, because
+        // a user's list of groups is updated shortly after the group itself.
         let path = format!("/v1/presence/{user}");
         holds_after(UPDATE_DELAY, "the presence is visible", async || {
             all_nodes_respond(&cluster, client, &path, 200).await

@@ -1,4 +1,5 @@
-//! Users that an application provisions, with an API key and as a token issuer.
+//! Tests of users that an application creates, either with an API key or by signing tokens for them
+//! as a token issuer.
 
 use std::time::Duration;
 

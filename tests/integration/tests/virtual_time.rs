@@ -7,7 +7,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tests::{Cluster, advance, now_ms, run_with_seed};
 
-/// Returns the ids, times and Raft states of a run with an upload, a kill and a search.
+/// Runs a scenario with an upload, a killed node and a search, using `seed`. Returns the ids, times
+/// and Raft states that result, so that two runs can be compared.
 fn transcript(seed: u64) -> Value {
     let (sender, receiver) = mpsc::channel();
     run_with_seed(seed, async move || {

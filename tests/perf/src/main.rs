@@ -24,8 +24,8 @@ use self::report::Results;
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
-/// The workload that determines the top rate, the throughput to which the loads of other workloads
-/// are scaled.
+/// The `synod bench` arguments of the workload that measures the highest throughput, the *top
+/// rate*. Other workloads set their load relative to that rate.
 const MANY_CLIENTS: &str = "send --clients 256";
 /// The offered loads of the plot, as multiples of the top rate.
 const CURVE_LOADS: [f64; 7] = [0.1, 0.25, 0.5, 0.75, 1.0, 1.5, 2.0];

@@ -7,8 +7,8 @@ use super::Workload;
 use super::cluster::{Measurement, NODES};
 use super::plot::Point;
 
-/// The histograms that time the stages of a message. Each has a factor that converts the
-/// histogram's unit to the unit in its title.
+/// The histograms that time the stages of a message. Each item has a title, the histogram's name,
+/// and a factor that converts the histogram's unit to the unit in the title.
 const STAGES: [(&str, &str, f64); 5] = [
     ("Frame received to acknowledgement, ms", "synod_ack_seconds", 1e3),
     ("Entry proposed to applied, ms", "raft_commit_seconds", 1e3),

@@ -55,8 +55,9 @@ pub(super) fn run(binary: &Path, options: &PerfOptions) -> Result<()> {
     let mut cluster = Cluster::start_with(binary, options, config)?;
     preload(&cluster)?;
     cluster.run(SETTINGS)?;
-    // Restart the first node. Otherwise it would keep memory that was freed after the preload, and
-    // a leak could fill that memory unnoticed.
+    // Restart the first node, to get a clean baseline. Otherwise its allocator would keep the
+    // memory that was freed after the preload, and a leak could reuse that memory without making
+    // the process grow.
     cluster.restart_one_node()?;
     let preload_pushes = cluster.pushes_received();
     let users = Users::start(&cluster, (0..NODES).map(plain).collect())?;

@@ -1,10 +1,11 @@
-//! A simulated client device. It signs in, connects to any node, sends numbered messages, reads
-//! history, confirms deliveries, and goes offline and returns. It speaks the frame protocol
-//! directly and does not use the `client` crate.
+//! A simulated client device. It signs in, connects to any node, sends messages, reads history,
+//! confirms deliveries, and goes offline and returns.
 //!
-//! A device retries a message under the same order number until the response is definite (see
-//! `outbox`). It sometimes abandons a message that it could retry, to test that a definitely
-//! refused message is never stored.
+//! It speaks the frame protocol directly and does not use the `client` crate.
+//!
+//! A device numbers its messages to each conversation with *order numbers*. It retries a message
+//! under the same order number until the response is definite (see `outbox`). It sometimes abandons
+//! a message that it could retry, to test that a definitely refused message is never stored.
 //!
 //! A device may have a second connection, usually to another node. That connection is modelled as
 //! another [`Device`], which receives and confirms but sends no messages.
@@ -37,7 +38,8 @@ use encryption::KeyState;
 use outbox::SendLane;
 use restart::{Numbering, Restart};
 
-/// The device closes its connection if a send or a message operation gets no response in this time.
+/// The device closes its connection if a send, or an edit, deletion or reaction, gets no response
+/// in this time.
 const RESPONSE_TIMEOUT: Time = 9 * SECOND;
 /// The device closes a connection that gets no `Welcome` frame in this time.
 const WELCOME_TIMEOUT: Time = 3 * SECOND;
@@ -51,8 +53,10 @@ pub(crate) const CONN_ID_STRIDE: u64 = 1_000_000;
 const SECOND_CONN_ID_OFFSET: u64 = CONN_ID_STRIDE / 2;
 /// Index of the user who creates all groups.
 const GROUP_OWNER: usize = 0;
-/// The history records each device as a separate observer of cursors. The ids of these observers
-/// start at this value, which is above all process numbers.
+/// The first id for observers of cursors.
+///
+/// In the history of operations that the checkers read, each device appears as a separate observer.
+/// This value is above all process numbers in that history, so the ids cannot collide.
 const OBSERVER_ID_BASE: u32 = 1 << 29;
 
 /// The destination of a send lane, which is a device's send queue for one conversation.
@@ -639,7 +643,7 @@ impl Device {
         self.progress.get(&id).map_or(0, |progress| progress.received)
     }
 
-    /// The highest `delivered` status that it has received for a conversation.
+    /// Returns the highest `delivered` status that the device has received for a conversation.
     pub(crate) fn delivered_status(&self, id: ConversationId) -> u64 {
         self.highest_status.get(&id).map_or(0, |status| status.0)
     }
@@ -654,7 +658,7 @@ impl Device {
         self.lanes.iter().map(|lane| lane.unacked.len()).sum()
     }
 
-    /// The code of the last refusal of one of its sends.
+    /// Returns the error code with which a send of this device was last refused.
     pub(crate) fn last_problem(&self) -> &str {
         &self.last_problem
     }

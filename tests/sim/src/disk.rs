@@ -54,7 +54,8 @@ impl DiskFaultState {
     }
 }
 
-/// A simulated disk. Clones share its contents; [`SimDisk::kill`] starts its next incarnation.
+/// A simulated disk. Clones share its contents. [`SimDisk::kill`] simulates the death of the node's
+/// process and prepares the disk for the next one.
 #[derive(Clone)]
 pub(crate) struct SimDisk {
     memory: MemoryDisk,

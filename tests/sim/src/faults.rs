@@ -12,9 +12,11 @@ use crate::tables::TableDamage;
 /// A fault to inject. Nodes are given by their 0-based index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// SIGKILL after `after` more disk operations. The nodes restart when the fault ends.
+    /// The nodes get SIGKILL once they have performed another `after` disk operations. They restart
+    /// when the fault ends.
     Kill { nodes: Vec<usize>, after: u64 },
-    /// Power loss after `after` more disk operations. `seed` decides which unsynced data survives.
+    /// The nodes lose power once they have performed another `after` disk operations. `seed`
+    /// decides which unsynced data survives.
     PowerLoss { nodes: Vec<usize>, after: u64, seed: u64 },
     /// SIGSTOP, then SIGCONT when the fault ends.
     Pause(Vec<usize>),
@@ -64,8 +66,8 @@ pub(crate) enum Fault {
     BlockClients(usize),
     /// Leadership of all groups is transferred to the node.
     TransferLeadership(usize),
-    /// The Raft lane to and from the node drops everything. Other lanes and liveness heartbeats get
-    /// through.
+    /// The Raft lane (the stream for Raft traffic) to and from the node drops everything. The other
+    /// lanes and the liveness heartbeats get through.
     StallRaftLane(usize),
     /// A shard is split in half. The number selects which shard is split, and which half becomes
     /// the new shard.
@@ -82,7 +84,8 @@ pub(crate) enum ShardMove {
     /// The shard that was most recently asked to move returns to its previous nodes. If that move
     /// is still in progress, it is redirected.
     Back,
-    /// One half of the latest split moves, as soon as no split is in progress.
+    /// One of the two shards that result from the latest split moves, as soon as no split is in
+    /// progress.
     AfterSplit(u64),
 }
 
@@ -141,8 +144,9 @@ impl Fault {
             Self::Partition(part) => (0..nodes).filter(|node| !part.contains(node)).collect(),
             Self::OneWayPartition { node, .. } => vec![*node],
             Self::Bridge(one, _) => vec![*one],
-            // With partial replication, a shard's replicas may not be neighbours in the ring, so
-            // every node counts as faulty.
+            // In this fault, a node reaches only its neighbours in a ring. If shards are not
+            // replicated on every node, a shard's replicas might not be neighbours, so every node
+            // counts as faulty.
             Self::Ring if settings.is_partially_replicated() => (0..nodes).collect(),
             Self::Ring => Vec::new(),
             Self::FullDisk(node)
@@ -240,8 +244,10 @@ pub(crate) fn draw_schedule(settings: &Settings, rng: &mut SeededRng) -> Vec<Sch
 
 const SHARD_SPLITS_MAX: u64 = 3;
 
-/// Draws shard splits for some of the runs with faults. They are numbered after the faults of
-/// `draw_schedule`, so that fault numbers in older plans keep their meaning.
+/// Draws shard splits for some of the runs with faults.
+///
+/// A plan refers to faults by their number. The splits are numbered after the faults of
+/// `draw_schedule`, so that the numbers in older plans keep their meaning.
 pub(crate) fn draw_shard_splits(settings: &Settings, rng: &mut SeededRng) -> Vec<ScheduledFault> {
     if settings.fault_mode == FaultMode::NoFaults || !rng.chance(400) {
         return Vec::new();
@@ -443,8 +449,8 @@ fn is_allowed(
     if settings.fault_mode == FaultMode::Unrestricted {
         return true;
     }
-    // A node needs some time to recover after a fault ends, so it counts as faulty for a little
-    // longer.
+    // A node needs some time to recover after a fault ends, so count it as faulty for another two
+    // seconds.
     let recovered_at = |other: &ScheduledFault| other.at + other.duration + 2 * SECOND;
     let mut faulty: BTreeSet<usize> = planned
         .iter()

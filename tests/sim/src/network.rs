@@ -1,9 +1,11 @@
 //! The simulated network, and the single queue of all future events.
 //!
 //! A message is an event with a delivery time. Whether it is delayed, lost or duplicated is drawn
-//! when it is sent, from the network conditions at that moment. Messages stay in order per node
-//! pair and lane, as on a connection, unless a fault reorders them. This module also does failure
-//! detection, from heartbeats that travel like any other message.
+//! when it is sent, from the network conditions at that moment. Two nodes are connected by several
+//! separate streams, called *lanes*. Messages on one lane stay in order, as on a real connection,
+//! unless a fault reorders them.
+//!
+//! This module also does failure detection, from heartbeats that travel like any other message.
 
 mod intercept;
 
@@ -154,7 +156,8 @@ pub(crate) struct NetworkState {
     /// Connections that have lost a message. Like a real stream, they deliver nothing afterwards.
     broken_conns: BTreeSet<u64>,
     peer_liveness: Vec<PeerLiveness>,
-    /// The latest delivery time per (sender, receiver, lane), which keeps each lane in order.
+    /// The latest delivery time that was scheduled for each (sender, receiver, lane). A new message
+    /// is never scheduled before it, which keeps each lane in order.
     last_delivery: BTreeMap<(usize, usize, u8), Time>,
     intercept: Option<Intercept>,
     calls: BTreeMap<u64, PendingCall>,
@@ -256,10 +259,12 @@ impl SimNetwork {
         }
         let number = lane_number(lane);
         let times = state.delivery_times(from, to, number);
-        // Simulate a duplicate the way it happens in production. The real transport delivers a call
-        // at most once, so a command runs twice only if its caller repeats it after a lost
-        // connection. Therefore report the call as lost. Otherwise the caller might see the refusal
-        // of one copy and take it for the outcome of the call, although the other copy succeeded.
+        // When the network duplicates a forwarded command, tell the caller that its call was lost.
+        //
+        // That matches production. The real transport delivers a call at most once, so a command
+        // runs twice only if its caller repeats it after a lost connection. Without the error, the
+        // caller might see the refusal of one copy and take it for the outcome of the call,
+        // although the other copy succeeded.
         if times.len() > 1 && lane == Lane::Forward {
             state.push(times[0], Event::Response { to: from, call, result: Err(PeerError::Lost) });
         }

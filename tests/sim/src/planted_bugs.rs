@@ -1,9 +1,10 @@
-//! The planted bugs that a sweep must catch, each with the signatures of the violations known to
-//! reveal it.
+//! Lists the planted bugs: deliberate bugs that a sweep over many seeds must catch, to prove that
+//! the simulator's checks work.
 //!
-//! A signature is a substring of a violation: the name of a checker or of one of the simulator's
-//! own invariants, diverged replicas, a node that does not restart, or an assertion in openraft.
-//! Other violations do not count.
+//! Each bug has *signatures*, which identify the violations known to reveal it. A signature is a
+//! substring of a violation's text. It names a checker or one of the simulator's own invariants,
+//! diverged replicas, a node that does not restart, or an assertion in openraft. Other violations
+//! do not count as catching the bug.
 
 /// Pairs of a bug name from `planted::BUGS` and that bug's signatures. A bug counts as caught if a
 /// violation contains one of its signatures.
@@ -107,8 +108,8 @@ mod tests {
         }
         let caught = |name: &str| PLANTED_BUG_SIGNATURES.iter().any(|(caught, _)| *caught == name);
         let unlisted = planted::BUGS.iter().map(|bug| bug.name).filter(|name| !caught(name));
-        // This bug shows only under more load than a simulated run has, so a test in the `raft`
-        // crate catches it instead.
+        // Only one planted bug may be missing from the list. It shows only under more load than a
+        // simulated run has, so a test in the `raft` crate catches it instead.
         assert_eq!(Vec::from_iter(unlisted), ["snapshot_log_not_held"]);
     }
 }

@@ -75,7 +75,8 @@ impl Probe {
         self.counter
     }
 
-    /// Sends a request to `node`, and returns the node's incarnation to which it is addressed.
+    /// Sends a request to the process that currently runs `node`, and returns that process's
+    /// incarnation number.
     fn send_request(&self, node: usize, request: ClientRequest) -> u64 {
         let incarnation = self.network.0.lock().incarnations[node];
         self.network.send_to_node(self.index, node, incarnation, NodeEvent::Client(request));
@@ -269,7 +270,8 @@ impl Probe {
         self.frames.iter().any(|frame| matches!(frame, ServerFrame::Confirmed(it) if it.tag == tag))
     }
 
-    /// Returns the last seq in the first history read that succeeded, if any did.
+    /// Returns the conversation's last seq as reported by the first successful history read, or
+    /// `None` if no read has succeeded.
     pub(crate) fn history_end(&self) -> Option<u64> {
         self.frames.iter().find_map(|frame| match frame {
             ServerFrame::HistoryPage(page) if page.problem.is_none() => Some(page.last_seq),

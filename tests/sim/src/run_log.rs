@@ -32,9 +32,11 @@ pub(crate) struct RunLog {
     pub(crate) key_commits: u64,
     /// The number of messages and handshakes whose epoch was checked against their log position.
     pub(crate) epochs_checked: u64,
-    /// For each message id, the original body and the number of salts that had been drawn before
-    /// the message was first sent. The body is kept because the message may be delivered edited or
-    /// erased.
+    /// For each message id, the original body and the number of salts that nodes had drawn before
+    /// the message was first sent.
+    ///
+    /// A message may be delivered edited or erased, so the original body is needed to identify it.
+    /// An erased message keeps only a salted digest, and its salt must be one of those drawn later.
     bodies: BTreeMap<String, (Body, usize)>,
     /// For each message id, the message's position in its device's send order. Recorded only for
     /// messages whose order number may differ from that position.
@@ -167,8 +169,11 @@ impl RunLog {
         }
     }
 
-    /// Returns the hash under which the history records a deleted message, of which only a salted
-    /// digest remains. Returns 0 if the digest does not match the body that was sent.
+    /// Returns the hash under which the history records a deleted message: the hash of the body
+    /// that was originally sent.
+    ///
+    /// Only a salted `digest` remains of a deleted message. Returns 0 if that digest does not match
+    /// the body that was sent.
     fn hash_from_digest(&self, message_id: &str, digest: &[u8]) -> u64 {
         let Some((body, salts_before)) = self.bodies.get(message_id) else { return 0 };
         let unsalted = body.digest();

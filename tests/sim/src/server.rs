@@ -39,8 +39,8 @@ use crate::world::ResponseSlot;
 
 pub(crate) use clock::WallClock;
 
-/// A schedule that compares the replicas' digests almost constantly, because a run lasts only
-/// seconds and has few rows.
+/// A schedule that compares the replicas' digests almost constantly. That is necessary because a
+/// run lasts only seconds, and cheap because it has few rows.
 const DIGEST_SCHEDULE: DigestSchedule = DigestSchedule {
     entries_threshold: 100,
     interval_min: Duration::from_secs(1),
@@ -270,8 +270,8 @@ impl Server {
 
     /// Checks that no log was purged beyond the index that the tables had made durable.
     ///
-    /// Without this check such a bug would stay hidden until all replicas crash at once, because a
-    /// single node would fetch the missing rows from its peers.
+    /// Without this check, such a bug would stay hidden until all replicas crash at once. If only
+    /// one node crashes, it simply fetches the missing rows from its peers.
     fn check_tables_reach_the_log(&mut self, journal: &Journal, view: &NodeView) {
         if self.tables.has_lost_rows() {
             return;
@@ -417,7 +417,7 @@ impl Server {
     }
 
     /// Returns whether the process has run for at least `time`, and its journal still marks the log
-    /// of some group as suspect.
+    /// of some group as suspect. A suspect log may be missing acknowledged entries.
     pub(crate) fn is_suspect_after(&self, time: Time) -> bool {
         let has_run = |process: &&NodeProcess| self.network.now() >= process.started_at + time;
         self.process

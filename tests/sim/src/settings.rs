@@ -17,8 +17,10 @@ use crate::rng::SeededRng;
 use crate::tables::EngineSettings;
 use crate::world::Episode;
 
-/// How long replicas keep events for the remote event stream, in runs that shorten this time. A
-/// partition can last longer than this, but a single poll cannot.
+/// How long replicas keep a shard's events for the nodes that do not hold the shard and poll for
+/// them. Only some runs use this shortened time.
+///
+/// A network partition can last longer than this, but a single poll cannot.
 pub(crate) const SHORT_REMOTE_EVENTS_RETENTION: Time = 2 * SECOND;
 
 /// How many nodes the faults of a run may affect at once.
@@ -33,8 +35,8 @@ pub(crate) enum FaultMode {
     Unrestricted,
 }
 
-/// Specifies one run. With the default values of the other fields, the run includes all the faults
-/// and devices that are drawn from the seed.
+/// Specifies one run. If all fields but `seed` have their default values, the run includes all the
+/// faults and devices that are drawn from the seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The seed from which all settings and faults are drawn.
@@ -100,8 +102,9 @@ pub(crate) struct Settings {
     pub(crate) has_channel: bool,
     /// How long replicas keep events for the remote event stream; `None` for the default.
     pub(crate) remote_events_retention: Option<Duration>,
-    /// The limits that decide when list entries become dormant; `None` for the defaults. Set in
-    /// runs in which simulated clients follow the conversation lists.
+    /// The limits that decide when the entry of an idle conversation in a user's list becomes
+    /// dormant; `None` for the defaults. Set in runs in which simulated clients follow the
+    /// conversation lists.
     pub(crate) inbox: Option<DormancyLimits>,
     /// The settings of the shipped table engine; `None` for tables in memory.
     pub(crate) engine: Option<EngineSettings>,
@@ -119,8 +122,9 @@ fn mailboxes(hints_max: usize, missed_every: Option<u64>) -> Option<MailboxConfi
     Some(MailboxConfig { hints_max, drop_every: missed_every })
 }
 
-/// Draws dormancy limits so low that even a user's few conversations count as a long list, and
-/// their entries become dormant during a run.
+/// Draws limits so low that even a user's few conversations count as a long list. The list's
+/// entries then become *dormant* during a run: they are served from a stored summary of the
+/// conversation.
 ///
 /// With an idle time of zero, the node summarises a conversation as soon as it can, so every
 /// summary races with new messages.
@@ -225,8 +229,8 @@ impl Settings {
             resumes: false,
             splits_by_size: false,
             splits_by_load: false,
-            // Two remainders are used so that channels are tested both with and without partial
-            // replication: seeds with one of them use it, and seeds with the other do not.
+            // Two values of `seed % 13` select a run with a channel. One of them also selects
+            // partial replication and the other does not, so channels are tested both ways.
             has_channel: matches!(plan.seed % 13, 10 | 11),
             remote_events_retention: None,
             inbox: (plan.seed % 3 == 2).then(|| draw_inbox(plan.seed)),
@@ -260,8 +264,8 @@ impl Settings {
 
     fn adapt_to_faults(&mut self) {
         if self.faults.iter().any(|planned| matches!(planned.fault, Fault::StallRaftLane(_))) {
-            // Read often, because a stale read can only happen before the device gives up on the
-            // stalled node.
+            // Read often. A node with a stalled Raft lane may serve stale reads, but a device can
+            // observe one only until it gives up on that node.
             self.read_interval = 10;
         }
     }

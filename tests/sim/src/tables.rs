@@ -27,7 +27,8 @@ pub(crate) struct EngineSettings {
     /// How many merge (compaction) steps the engine performs each time the write buffer has been
     /// written out.
     pub(crate) merge_steps: usize,
-    /// A compaction round starts each time half of this period has passed.
+    /// The period within which deleted content must be erased from the disk. A compaction round
+    /// starts each time half of this period has passed.
     pub(crate) erase_within_seconds: u64,
 }
 
@@ -88,8 +89,8 @@ pub(crate) struct FlipTrial {
     pub(crate) bit: FileBit,
     /// The key ranges whose rows were lost because of the flipped bit.
     pub(crate) lost: Vec<KeyRange>,
-    /// Whether a read of the lost keys succeeds. It should fail, because it would miss rows or find
-    /// rows that were deleted.
+    /// Whether a read of the lost keys succeeds. Such a read should fail: if it succeeded, it would
+    /// miss rows or return rows that were deleted.
     pub(crate) reads_lost_rows: bool,
 }
 
@@ -156,11 +157,11 @@ pub(crate) struct EngineDisk {
 }
 
 impl EngineDisk {
-    /// Opens the tables. If they cannot be opened, a real node quarantines them and starts with
-    /// empty ones.
+    /// Opens the tables. If both copies of the manifest are damaged, this wipes the tables and
+    /// opens empty ones, much as a real node quarantines tables that it cannot open.
     ///
-    /// Opening is only allowed to fail if both copies of the manifest are damaged. Any other damage
-    /// must lose only a range of keys.
+    /// That is the only damage that is allowed to make opening fail. Any other damage must lose
+    /// only a range of keys.
     fn open(&mut self) -> Result<Arc<dyn Tables>, StoreError> {
         match self.settings.open(&self.disk) {
             Err(StoreError::Corrupt { .. }) if self.damaged_manifests.len() >= 2 => {

@@ -58,7 +58,8 @@ const WORKLOAD_AFTER_HEAL: Time = 3 * SECOND;
 const QUIET_PERIOD: Time = 3 * SECOND;
 /// How many entries a replica may lag and still count as caught up.
 const LAG_MAX: u64 = 8;
-/// How often the replicas are checked for lag. A multiple of every tick.
+/// How often the replicas are checked for lag. It is a multiple of every tick length that a run can
+/// have.
 const LAG_CHECK_INTERVAL: Time = 10 * MS;
 /// A drain that takes longer is noted in the report.
 const SLOW_DRAIN_THRESHOLD: Time = 20 * SECOND;
@@ -182,8 +183,8 @@ impl World {
         }
     }
 
-    /// Records the direct conversations, gives each device its lanes, and queues the groups to
-    /// create.
+    /// Sets up the workload's conversations: records the direct ones in the history, gives each
+    /// device a send queue (lane) per conversation, and queues the groups that are to be created.
     fn set_up_conversations(&mut self) {
         let settings = Arc::clone(&self.settings);
         let groups: Vec<String> = (0..settings.groups).map(|group| format!("g{group}")).collect();
@@ -541,7 +542,8 @@ impl World {
         }
     }
 
-    /// Returns whether enough nodes are lost to be a majority of some shard.
+    /// Returns whether so many nodes are lost that they could make up a majority of some shard's
+    /// replicas.
     fn has_lost_quorum(&self) -> bool {
         self.servers.iter().filter(|server| server.is_lost()).count() > self.settings.minority()
     }

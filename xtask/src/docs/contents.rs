@@ -15,7 +15,7 @@ const DECISIONS: &str = "docs/decisions/README.md";
 pub(super) struct Contents {
     /// The text of mdBook's `SUMMARY.md`.
     pub(super) summary: String,
-    /// The Markdown files that it names, as paths in the repository.
+    /// The Markdown files that `summary` names, as paths in the repository.
     pub(super) pages: Vec<PathBuf>,
 }
 

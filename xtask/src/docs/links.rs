@@ -76,8 +76,10 @@ fn is_absolute(url: &str) -> bool {
     url.starts_with("//") || url.split(['/', '#']).next().is_some_and(|start| start.contains(':'))
 }
 
-/// Returns the values of one attribute of all elements of one kind. The HTML is generated, so every
-/// value is in double quotes, and a `<` in the text is escaped.
+/// Returns the values of the attribute `name` of all `tag` elements.
+///
+/// Simple string splitting is enough because the HTML is generated: every value is in double
+/// quotes, and a `<` in the text is escaped.
 fn attributes<'a>(html: &'a str, tag: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
     let start = format!(" {name}=\"");
     html.split('<').filter_map(move |element| {

@@ -45,8 +45,8 @@ struct AuthzState<'h> {
     findings: Findings,
 }
 
-/// Converts the index of the op that proves that a user was not a member. `u32::MAX` becomes
-/// `None`: no op is needed as proof, because the user never was a member.
+/// Returns the index of the op that proves that a user was not a member. Returns `None` for
+/// `u32::MAX`, which means that the user never was a member, so no op is needed as proof.
 fn witness(op: u32) -> Option<u64> {
     (op != u32::MAX).then_some(u64::from(op))
 }

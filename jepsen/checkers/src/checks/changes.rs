@@ -115,8 +115,8 @@ fn collect_replicas(history: &History) -> BTreeMap<(u32, u8), ReplicaChanges> {
 }
 
 impl ReplicaChanges {
-    /// Returns whether the change with this `hash` is stored at `number`. A stored edit of a
-    /// message that was later deleted has hash 0, and matches any hash.
+    /// Returns whether the replica stores a change with this `hash` as change `number`. If a
+    /// message was deleted, its earlier edits are stored with hash 0, which matches any hash.
     fn contains(&self, number: u64, hash: u64) -> bool {
         self.changes.get(&number).is_some_and(|change| change.hash == hash || change.hash == 0)
     }

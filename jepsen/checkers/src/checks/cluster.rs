@@ -8,12 +8,12 @@ use crate::verdict::{Findings, Verdict, Violation};
 use std::collections::hash_map::Entry;
 use std::hash::Hash;
 
-/// Checks that the successive leaderships of a shard, as reported by a majority of nodes, never
-/// decrease.
+/// Checks that a shard's leadership, as reported by a majority of nodes, never goes back to an
+/// earlier one.
 ///
 /// Leaderships are ordered by `(term, node)`, not by term alone. In this Raft implementation, a
 /// node with a higher id may be granted votes in a term that already has a leader, which deposes
-/// that leader. If the leadership decreases, some node has forgotten a vote that it had granted.
+/// that leader. If `(term, node)` decreases, some node has forgotten a vote that it had granted.
 pub(super) struct LeadersChecker;
 
 /// Checks that a conversation has one owning shard in each epoch of the cluster config.
@@ -22,7 +22,8 @@ pub(super) struct PlacementChecker;
 /// Checks that replicas of a shard have the same state digest at the same applied index.
 pub(super) struct DigestChecker;
 
-/// The first value reported for each key, with the index of its op. Later values must be equal.
+/// Remembers the first value reported for each key, with the index of the op that reported it. All
+/// later values for that key must equal the first.
 struct LastValues<K, V> {
     first: IntMap<K, (V, u64)>,
 }

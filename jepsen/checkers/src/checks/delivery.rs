@@ -218,8 +218,8 @@ impl<'h> DeliveryState<'h> {
         });
     }
 
-    /// Checks that each message between two deliveries is either the device's own or one that it is
-    /// not entitled to.
+    /// Checks that no message was wrongly skipped between two deliveries to a device. A message may
+    /// be skipped only if the device sent it, or is not entitled to it.
     fn check_no_gap(
         &mut self,
         conv: ConversationRef,
@@ -290,8 +290,8 @@ impl<'h> DeliveryState<'h> {
         }
     }
 
-    /// Checks for missed messages in the conversations in which a caught-up device received nothing
-    /// at all.
+    /// Checks that a device that caught up at the end of the run missed no messages in the
+    /// conversations from which it received nothing at all.
     fn check_empty_streams(&mut self) {
         let mut devices = IntMap::<u32, Vec<(DeviceRef, u64)>>::default();
         for (device, op) in &self.caught_up {

@@ -12,8 +12,8 @@ use crate::verdict::{Findings, Verdict, Violation};
 
 pub(super) struct EpochChecker;
 
-/// Number of epochs before the current one that a message may still use. Together with the current
-/// epoch, these are the last four, which `docs/reference/protocol.md` says are accepted.
+/// How many epochs before the current one a message may still use. `docs/reference/protocol.md`
+/// says that the last four epochs are accepted: the current one and three earlier ones.
 const PAST_EPOCHS_MAX: u64 = 3;
 
 /// The commits that build on one epoch of one conversation.
@@ -213,7 +213,8 @@ fn locate_commits(
     commit_seqs
 }
 
-/// Returns one `(seq, epoch)` pair for each removal of a member, in seq order.
+/// Returns one `(seq, epoch)` pair for each removal of a member, in seq order. Messages after `seq`
+/// must use a later epoch than `epoch`.
 ///
 /// The exact position of a removal in the log may be unknown, so `seq` is the highest seq that
 /// could have been stored before the removal. `epoch` is the latest epoch whose keys are definitely

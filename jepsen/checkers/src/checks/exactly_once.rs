@@ -107,8 +107,8 @@ fn check_retry_response(
     }
 }
 
-/// Records where each message was first observed, as a seq and an op index. Records the same for
-/// each order number of each device.
+/// Records the seq and the op index at which each message was first observed. It also records where
+/// each order number of each device was first observed.
 struct FirstOccurrences {
     /// The first `(seq, op index)` of each message, indexed by its send attempt. The seq is 0 until
     /// the message is observed.

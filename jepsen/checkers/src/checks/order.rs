@@ -1,8 +1,8 @@
 //! Checks that sends and linearizable reads are linearizable.
 //!
-//! Seqs give the linearization order, so no search is needed. A send invoked after any client has
-//! observed a seq must get a higher seq, and a linearizable read invoked then must include that
-//! seq.
+//! Seqs give the linearization order, so the checker need not search for one. Once any client has
+//! observed a seq, every send that is invoked later must get a higher seq. Every linearizable read
+//! that is invoked later must include the observed seq.
 
 use super::{Checker, IndexedHistory};
 use crate::history::{ConversationRef, MessageEntry, Op, OpKind, OpValue, ReadLevel};

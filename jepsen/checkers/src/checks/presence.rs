@@ -1,8 +1,9 @@
 //! Checks that presence is eventually consistent: once a user's state has been stable for long
 //! enough, every presence query reports it.
 //!
-//! Queries are not checked shortly after a change in the user's connections or in the faults, nor
-//! while a fault is active: a user connected to an unreachable node appears offline.
+//! Queries are not checked shortly after a change in the user's connections or in the faults. They
+//! are not checked while a fault is active either, because a user who is connected to an
+//! unreachable node appears offline.
 
 use super::{Checker, IndexedHistory};
 use crate::history::{FaultPhase, OpValue};

@@ -84,8 +84,8 @@ struct ReceiptState<'h> {
     caught_up: IntSet<u32>,
     /// Highest confirmation acknowledged before `stable_before`, by conversation and device.
     stably_acked: IntMap<(u32, u32), ReceiptMarks>,
-    /// Highest confirmation invoked (`requested`) and acknowledged (`acked`), by conversation and
-    /// device.
+    /// The highest confirmation that each device has invoked (`requested`), and the highest that
+    /// was acknowledged (`acked`). Both maps are keyed by conversation and device.
     requested: IntMap<(u32, u32), ReceiptMarks>,
     acked: IntMap<(u32, u32), ReceiptMarks>,
     /// Highest confirmation invoked, by conversation and user.
@@ -259,9 +259,11 @@ impl ReceiptState<'_> {
         reached
     }
 
-    /// Returns whether all of the user's devices first connected before `created`. A device that
-    /// connects later starts at the end of the conversation and counts as having all earlier
-    /// messages.
+    /// Returns whether all of the user's devices first connected before `created`, the time at
+    /// which a conversation was created.
+    ///
+    /// A device that connects later starts at the end of the conversation. It counts as having all
+    /// earlier messages, although it never confirmed them.
     fn devices_predate(&self, user: UserRef, created: u64) -> bool {
         self.newest_device_at.get(&user.0).is_some_and(|latest| *latest < created)
     }

@@ -15,10 +15,10 @@ use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 use std::ops::Range;
 
-/// The longest gap in a device's stored order numbers that refused sends can explain. A longer gap
-/// is always a violation.
+/// The longest gap in a device's stored order numbers that the checker accepts. A longer gap is
+/// always a violation.
 ///
-/// Sends are refused, for example, while the device's user is not in the group.
+/// A gap arises when sends are refused, for example while the device's user is not in the group.
 const REFUSED_GAP_MAX: u64 = 1 << 20;
 
 pub(super) struct SessionChecker;
@@ -52,9 +52,9 @@ fn check_write_order(findings: &mut Findings, logs: &ObservedLogs, attempts: &Se
                      their order numbers";
                 Violation::new(description, ops).in_conversation(conv, [seq, entry.seq])
             });
-            // If a device sends a message without an order number, the cluster assigns one, but not
-            // every observation of the message includes that number. So gaps are checked only
-            // before messages that the device numbered itself.
+            // Check for a gap only before a message that the device numbered itself. If a device
+            // sends a message without an order number, the cluster assigns one, but not every
+            // observation of the message includes that number.
             let is_numbered = || attempts.with_order(conv, entry.from, entry.order).is_some();
             if entry.order > order + 1
                 && is_numbered()
@@ -114,8 +114,8 @@ fn seq_of_single_try(
     (attempt.tries == 1 && attempt.acked.0 != 0).then_some(attempt.acked.0)
 }
 
-/// Returns whether every missing order number was sent but never acknowledged. A device may use up
-/// order numbers on sends that were refused or abandoned.
+/// Returns whether a gap in a device's order numbers is legitimate: each missing number must belong
+/// to a send that was never acknowledged. Refused or abandoned sends may use up order numbers.
 fn gap_is_unacknowledged(
     attempts: &SendAttempts,
     conv: ConversationRef,

@@ -134,8 +134,11 @@ pub(super) fn read_ops<'h>(
     logical_ops
 }
 
-/// Returns whether a page contains every message after seq `after`, up to `head`. The start is
-/// checked too, because the page of a user who joined late can start later than requested.
+/// Returns whether a page contains every message after seq `after`, up to the conversation's last
+/// seq `head`.
+///
+/// The page's first seq is checked as well as its last, because a user who joined late can get a
+/// page that starts later than requested.
 fn reached_head(after: u64, entries: &[MessageEntry], head: u64) -> bool {
     entries.first().is_none_or(|first| first.seq == after + 1)
         && entries.last().is_none_or(|last| last.seq == head)

@@ -60,8 +60,8 @@ impl<'h> Consumers<'h> {
         Some(Poll { conv, consumer, messages })
     }
 
-    /// Advances the connection's consumer to `seq`. Returns the consumer's number and the seq at
-    /// which it was before.
+    /// Advances the connection's consumer to `seq`. Returns the consumer's number and its previous
+    /// seq.
     fn advance(
         &mut self,
         conv: ConversationRef,

@@ -91,7 +91,8 @@ fn parse_line(text: &str, names: &mut Interner, ops: &mut Vec<Op>) -> Result<(),
     Ok(())
 }
 
-/// Rejects an op whose conversation is not defined, because the checkers use its id as an index.
+/// Rejects an op that refers to a conversation which no earlier line defines. The checkers use
+/// conversation ids as indexes, so each id must be in range.
 fn check_conversation(text: &str, names: &Interner) -> Result<(), String> {
     #[derive(Deserialize)]
     struct Line {

@@ -336,8 +336,10 @@ pub enum OpValue {
         /// The number of the device's connection.
         connection: u32,
     },
-    /// A node reported to a device that it has caught up, or the device finished draining at the
-    /// end of the run. The device must have received everything stored before this op.
+    /// A device has caught up: it must have received every message that was stored before this op.
+    ///
+    /// Either a node told the device so, or the device finished receiving its outstanding messages
+    /// at the end of the run.
     CaughtUp {
         /// The device.
         device: DeviceRef,
@@ -364,7 +366,8 @@ pub enum OpValue {
     },
     /// The consumer of the event feed is about to ask for its next page.
     FeedPoll,
-    /// The page that the latest `FeedPoll` asked for has a `message.created` event.
+    /// The event feed's consumer received a `message.created` event, in the page that the latest
+    /// `FeedPoll` asked for.
     FeedMessage {
         /// The conversation.
         conv: ConversationRef,

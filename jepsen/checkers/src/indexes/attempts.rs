@@ -103,8 +103,8 @@ impl SendAttempts {
         self.arena.push(attempt);
     }
 
-    /// Inserts an attempt at the head of the list for its order number and returns the previous
-    /// head.
+    /// Attempts with the same order number form a linked list. Inserts attempt `id` at the head of
+    /// its list, and returns the previous head.
     fn insert(&mut self, stream: usize, order: u64, hash: u64, id: u32) -> u32 {
         if order == 0 {
             self.by_hash.insert((stream as u32, hash), id);

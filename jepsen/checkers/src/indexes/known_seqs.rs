@@ -1,7 +1,7 @@
 //! Tracks the highest seq of each conversation that any op observed before a given time.
 //!
-//! An op that is invoked at that time must be ordered after the message with that seq, so the seq
-//! is a lower bound for the op.
+//! That seq is a lower bound for an op that is invoked at the given time: the op must be ordered
+//! after the message with that seq.
 
 use super::observations;
 use crate::history::{ConversationRef, History, Op, OpKind, OpValue};

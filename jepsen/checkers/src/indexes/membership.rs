@@ -129,8 +129,8 @@ impl Memberships {
         }
     }
 
-    /// Lowers each change's `seq_max`. If a message was sent after the change completed, the change
-    /// must have taken effect before that message's seq.
+    /// Lowers the upper bound `seq_max` of each membership change. If a message was sent after the
+    /// change completed, the change must have taken effect before that message's seq.
     fn tighten_seq_bounds(&mut self, logs: &ObservedLogs, attempts: &SendAttempts) {
         for (index, membership) in self.by_conversation.iter_mut().enumerate() {
             if membership.changes.is_empty() {
@@ -181,8 +181,8 @@ impl Membership {
         self.changes.get(&user.0).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the removals that definitely removed a member. Removing a non-member also succeeds,
-    /// but has no effect.
+    /// Returns the removals that definitely removed a member. A successful removal is not proof
+    /// enough, because removing a non-member succeeds too, without any effect.
     pub(crate) fn removals(&self) -> impl Iterator<Item = &MembershipChange> {
         self.changes.iter().flat_map(|(user, changes)| {
             let removals = changes.iter().filter(|change| !change.is_join && change.succeeded);
@@ -273,8 +273,8 @@ impl Membership {
         })
     }
 
-    /// If the user had been removed and was definitely not a member at any time between `from` and
-    /// `to`, returns the op index of the removal.
+    /// If the user was removed before the time `from`, and definitely stayed a non-member until the
+    /// time `to`, returns the op index of the removal.
     pub(crate) fn removal_witness_during(&self, user: UserRef, from: u64, to: u64) -> Option<u32> {
         self.initial_members.as_ref()?;
         let changes = self.changes_of(user);

@@ -1,9 +1,11 @@
 //! An external client that pipelines messages without order numbers.
 //!
 //! It sends bursts without waiting for responses, and resends unanswered messages with the same id,
-//! on the next connection if necessary. Such messages must keep their order only if each was sent
-//! once and on the same connection. Each attempt is therefore recorded as its own op, so that the
-//! checker can tell which messages those are.
+//! on the next connection if necessary.
+//!
+//! The cluster must keep the order of two such messages only if each was sent once, and both on the
+//! same connection. Each attempt is therefore recorded as its own op, so that the checker can tell
+//! to which messages the guarantee applies.
 
 use std::sync::Arc;
 use std::time::Duration;

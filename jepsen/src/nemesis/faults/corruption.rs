@@ -3,11 +3,15 @@
 //! The node may refuse to start, naming the corrupt location, or it may serve. Both are acceptable
 //! as long as the checkers find no violation.
 //!
-//! Healing follows `docs/operations/scaling.md`. A node that keeps refusing to start is replaced:
-//! its directory is emptied and it joins with a token from `synod node replace`. If a node repaired
-//! itself, the data that it quarantined is removed. The harness reverts the corruption only if the
-//! node is serving with the corrupt file. Because healing removes the corruption in each case,
-//! corruptions do not accumulate on a majority of disks during a run.
+//! Healing follows `docs/operations/scaling.md`, and depends on how the node reacted:
+//!
+//! - If the node keeps refusing to start, it is replaced: its directory is emptied and it joins
+//!   with a token from `synod node replace`.
+//! - If the node repaired itself, the data that it quarantined is removed.
+//! - Only if the node is serving with the corrupt file does the harness revert the corruption.
+//!
+//! The corruption is gone in each case, so corruptions do not accumulate on a majority of disks
+//! during a run.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

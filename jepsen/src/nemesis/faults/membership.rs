@@ -101,8 +101,9 @@ impl OperatorFault {
             OperatorAction::Transfer => self.transfer_leadership(cluster)?,
             OperatorAction::MoveVoters => {
                 cluster.admin(&["shard", "freeze", &self.voter_shards[0].to_string()])?;
-                // A voter move that is already in progress continues even though the shard is now
-                // frozen. That move could remove the node's last voter, so give up in that case.
+                // Give up if voters were already being moved. Freezing the shard does not stop a
+                // move that is in progress, and that move could take the node out of the last shard
+                // in which it votes.
                 if !cluster.rebalance_idle()?
                     || !self.current_voter_shards(cluster)?.contains(&self.voter_shards[0])
                 {

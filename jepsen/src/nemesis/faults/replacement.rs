@@ -88,8 +88,8 @@ impl Fault for ReplacementFault {
         match self.departure {
             Departure::DiskLost => {}
             Departure::Decommissioned => {
-                // Cancel the decommission if it has not finished. It may finish at any moment, so
-                // check again afterwards whether the node is still a member.
+                // Cancel the decommission if it has not finished. The decommission may still finish
+                // at any moment, so check again afterwards whether the node is still a member.
                 let undo = ["node", "decommission", &id.to_string(), "--undo"];
                 let undone = if cluster.is_known(id, node) {
                     cluster.admin(&undo).map(drop)

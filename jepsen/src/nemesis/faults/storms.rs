@@ -17,8 +17,8 @@ const LEADER_KILLS: u32 = 3;
 /// How long clients are cut off. Longer than any client waits before reconnecting.
 const CLIENT_OUTAGE: Duration = Duration::from_millis(5500);
 
-/// How long a node stays down in a snapshot storm. If the nodes are configured to keep only a short
-/// log, the others purge the entries that the node needs within this time.
+/// How long a node stays down in a snapshot storm. This is long enough for the other nodes to purge
+/// the log entries that it lacks, provided that they are configured to keep only a short log.
 const SNAPSHOT_DOWNTIME: Duration = Duration::from_secs(10);
 /// How long to wait for a node's metrics to be up to date. A node that is ready again has caught
 /// up, but its metrics may not show that yet.

@@ -19,8 +19,8 @@ use crate::nemesis::schedule::{FaultImpact, FaultSpec};
 use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
 use crate::rng::SeededRng;
 
-/// The minimum size of a file to damage. A smaller file may consist of a single block, and the
-/// damage would then affect the same rows on every node.
+/// The minimum size of a file to damage. A smaller file may consist of a single block. The fault
+/// could then not damage different rows on each node.
 const FILE_BYTES_MIN: u64 = 32 << 10;
 /// The name of the metric that counts the files in which a node has found damage.
 const DAMAGED_FILES: &str = "synod_tables_damaged_files_total";

@@ -1,9 +1,10 @@
 //! A rolling upgrade under load: restarts each node gracefully with the next release, rolls one
 //! node back and forward again, and then raises the feature level.
 //!
-//! The busiest leader is killed twice: while both releases are running, and after the new release
-//! has written data that only it can read. One variant also isolates another node during each
-//! restart. An upgrade cannot be undone, so it runs once per run.
+//! The node that leads the most groups (the busiest leader) is killed twice: once while both
+//! releases are running, and once after the new release has written data that only the new release
+//! can read. One variant also isolates another node during each restart. An upgrade cannot be
+//! undone, so this fault is injected only once per run.
 
 use std::path::Path;
 use std::process::Command;
@@ -86,8 +87,8 @@ impl UpgradeFault {
             }
         }
         let rolled_back = self.roll_back_and_forward(cluster)?;
-        // `admin` retries the command, and a retry after a successful attempt is refused. So check
-        // the feature level instead of trusting the command's result.
+        // Judge success by the feature level instead of by the command's result. `admin` may retry
+        // the command, and a retry is refused if an earlier attempt succeeded.
         let finished = cluster.admin(&["upgrade", "finish"]);
         if check_level_is_highest(&upgrade_status(cluster)?).is_err() {
             finished?;

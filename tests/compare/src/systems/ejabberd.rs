@@ -63,7 +63,8 @@ impl Ejabberd {
         erl.env("EJABBERD_CONFIG_PATH", servers.write("ejabberd.yml", &format!("{config:#}"))?);
         erl.env("EJABBERD_LOG_PATH", servers.path("ejabberd.log"));
         erl.env("ERL_LIBS", format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH));
-        // Schedulers that spin while idle would take CPU time from the database and the clients.
+        // Keep Erlang's schedulers from spinning while they are idle, which would take CPU time
+        // from the database and the clients.
         erl.args(["+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none"]);
         servers.spawn(erl.args(["-noinput", "-s", "ejabberd"]))?;
         let ejabberd = Self { tls: trust(&certificate)? };
@@ -253,8 +254,8 @@ pub struct EjabberdSender {
 }
 
 impl Sender for EjabberdSender {
-    /// Returns the current time in microseconds, because ejabberd's archive uses such times as
-    /// positions.
+    /// Sends `text` and returns the current time in microseconds as the message's position, because
+    /// ejabberd's archive uses such times as positions.
     async fn send(&mut self, text: &str) -> Result<u64> {
         let Self { connection, to, kind } = self;
         let message = format!("<message type='{kind}' to='{to}'><body>{text}</body></message>");

@@ -121,7 +121,8 @@ impl Sender for NatsSender {
         self.subject = format!("chat.{}-{recipient}", self.user);
     }
 
-    /// Uses a batched direct get, which any replica answers and which may be stale.
+    /// Reads the page with JetStream's batched "direct get". Any replica may answer such a request,
+    /// so the result may be stale.
     async fn read_page(&mut self, position: u64) -> Result<Vec<String>> {
         let get =
             json!({ "seq": position + 1, "next_by_subj": self.subject, "batch": PAGE_MESSAGES });

@@ -78,7 +78,8 @@ impl Synod {
         self.http.request(method, format!("https://127.0.0.1:{}{path}", port(user, 0)))
     }
 
-    /// Calls the backend API, as `acting` if given. A node limits new connections, so this retries.
+    /// Calls the backend API, on behalf of the user `acting` if one is given. Retries on failure,
+    /// because a node limits new connections and may refuse this one.
     async fn call(
         &self,
         method: Method,

@@ -21,7 +21,8 @@ fn layers(recipe: &[u8]) -> impl Iterator<Item = u8> {
     repeat_n(round, (*rounds).into()).flatten().take(LAYERS_MAX)
 }
 
-/// Nests arrays, objects, and JSON inside the strings of keys that `serde_json` reserves.
+/// Builds and parses deeply nested JSON. A layer is an array, an object, or an object whose key
+/// `serde_json` reserves and whose value is the inner JSON, quoted as a string.
 pub(super) fn json(recipe: &[u8]) {
     let mut text = "1".to_owned();
     let mut depth = 0;

@@ -44,8 +44,8 @@ pub struct World {
     pub conversations: [ConversationId; 2],
     /// The canonical id of one message in each of `conversations`.
     pub message_ids: [String; 2],
-    /// An encrypted group with the same members, from which the same user was removed. Its keys
-    /// were changed after that.
+    /// An end-to-end encrypted group with the same members as the fixture's plain group. The same
+    /// user was removed from both groups, and this group's keys were changed after that.
     pub encrypted_group: ConversationId,
 }
 
@@ -271,8 +271,9 @@ async fn create_encrypted_group(node: SocketAddr, owner: &ExternalClient) -> Con
     let id = ConversationId::group(&chat::GroupId::parse(NAME).expect("valid"));
     assert_eq!(device.send(to(), "keys", key_change_body(id, 0, 0, "owner")).await, Ok(1));
     owner.request_ok("DELETE", &format!("/v1/groups/{NAME}/members/az-ex"), None).await;
-    // A handshake must name a change number that includes the removal. This first attempt is
-    // refused, and the refusal carries the change number to use.
+    // A handshake (an MLS key change) must carry the number of a group change that includes the
+    // member's removal. This first attempt passes 0 and is refused. The refusal tells which change
+    // number to use.
     let result = device.send(to(), "more", key_change_body(id, EPOCH - 1, 0, "owner")).await;
     let change = result.expect_err("the handshake does not know of the removal").expected;
     assert_eq!(

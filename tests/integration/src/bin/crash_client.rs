@@ -99,8 +99,8 @@ async fn finish(file: &str, count: &str) -> Result<(), BoxError> {
             None => return Err("the client stopped unexpectedly".into()),
         }
     }
-    // The client confirms a message when the application asks for the next one. That may never
-    // happen after the last message, so confirm the last one explicitly.
+    // The client confirms a received message only when the application asks for the next one. The
+    // application may never ask again after the last message, so confirm that message explicitly.
     let conversation = device.conversation();
     if count > 0 {
         client.confirm(conversation, Seq(count), false).await?;

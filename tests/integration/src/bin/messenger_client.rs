@@ -43,8 +43,9 @@ async fn send_forever(options: MessengerOptions, name: &str) -> Result<(), BoxEr
         let id = format!("{name}-{count}");
         let mut message = NewMessage { message_id: Some(id.clone()), ..NewMessage::text(&id) };
         if count % 3 == 0 {
-            // All attachments use the same path, so the next one overwrites this file. The upload
-            // is only correct if the client copies the file when the message is queued.
+            // All attachments use the same path, so the next attachment overwrites this file. That
+            // tests that the client copies the file when the message is queued: otherwise it would
+            // upload the wrong content.
             std::fs::write(&file, id.repeat(10_000))?;
             message.files.push(NewFile::new(file.to_string_lossy(), "text/plain"));
         }

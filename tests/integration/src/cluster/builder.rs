@@ -13,8 +13,8 @@ use crate::TestCa;
 use crate::net::free_address;
 use crate::time::{BINARY_VARIABLE, is_virtual};
 
-/// With five nodes and three replicas of each shard, a node holds three of the shards and must ask
-/// other nodes about the remaining two.
+/// The default cluster size. With five nodes, five shards and three replicas of each shard, a node
+/// holds three of the shards and must ask other nodes about the remaining two.
 const DEFAULT_NODES: u64 = 5;
 
 /// The settings in which a test cluster differs from the shipped defaults.

@@ -1,8 +1,11 @@
 //! The in-memory network between virtual nodes.
 //!
-//! It keeps the guarantees of the real transport: requests on one lane arrive in order, and only
-//! `Unreachable` means that a request was never sent. Nodes notice a broken link at once. Slow
-//! failure detection, message loss and one-way links are tested in the simulator instead.
+//! It keeps the guarantees of the real transport. Requests on one *lane* (one of the separate
+//! streams between two nodes) arrive in order. `Unreachable` is the only error that guarantees that
+//! a request was never sent.
+//!
+//! Nodes notice a broken link at once. Slow failure detection, message loss and one-way links are
+//! tested in the simulator instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

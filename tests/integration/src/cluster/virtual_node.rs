@@ -87,17 +87,21 @@ impl VirtualNode {
         open_inline_tables(&self.table_files, &options, MERGE_STEPS).expect("the tables open")
     }
 
-    /// Flips a bit in the tables so that the row with this key cannot be read from the disk. Its
-    /// neighbours in the same block are lost too. A running node may still have them in its cache.
+    /// Flips a bit in the tables so that the row with this key cannot be read from the disk. The
+    /// other rows in the same block are lost too. A running node may still have these rows in its
+    /// cache.
     pub fn damage_row(&self, key: &[u8]) {
         /// The distance between the offsets that are tried. It is less than the size of any block.
         const STRIDE: usize = 16;
         self.tables().flush().expect("the disk works");
         let options = TablesOptions { layout: node::ROW_LAYOUT, ..TablesOptions::default() };
         let names = self.table_files.list().expect("the disk works");
-        // Search the files newest first: the newest file that the read needs has the row's current
-        // version. Within a file, search from the start: the rows come before the filter and the
-        // index, so the first offset that breaks the read is among the rows.
+        // Find the bit to flip by trial: flip one in a copy of the files, and see whether reading
+        // the row fails.
+        //
+        // Try the newest files first, because the newest file that the read needs has the row's
+        // current version. Within a file, try offsets from the start. The rows come before the
+        // filter and the index, so the first offset that breaks the read is among the rows.
         for name in names.iter().rev().filter(|name| name.ends_with(".sst")) {
             let bytes = self.table_files.contents(name).expect("the file exists").len();
             let hits_row = |offset: &u64| {

@@ -52,8 +52,10 @@ impl RestClient {
         self.with_token(str_field(&session, "accessToken"))
     }
 
-    /// Sends `text` with further `fields` to a group, and returns its canonical id. The message id
-    /// is the text, unless `fields` has one.
+    /// Sends `text` to a group, with `fields` as extra fields of the request. Returns the id that
+    /// the server gave the message (its canonical id).
+    ///
+    /// `text` is also used as the client-chosen message id, unless `fields` contains an id.
     pub async fn send_to_group(&self, group: &str, text: &str, mut fields: Value) -> String {
         fields["groupId"] = group.into();
         fields["messageText"] = text.into();

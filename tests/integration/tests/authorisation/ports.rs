@@ -79,7 +79,8 @@ async fn check_operations_port(
     }
 }
 
-/// Returns a claim that is not signed with the node's key.
+/// Returns a request to claim the cluster (to create an operator) that is not signed with the
+/// node's key.
 fn forged_claim() -> Value {
     let claim = json!({ "secret": "77".repeat(32), "expires_at_ms": u64::MAX });
     json!({ "claim": claim, "signature": "AAAA" })

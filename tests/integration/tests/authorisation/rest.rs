@@ -298,7 +298,8 @@ fn group_cases() -> Vec<RestCase> {
     ]
 }
 
-/// Any signed-in user can join with an invitation, but not with another kind of token.
+/// Returns the cases for group invitations. Any signed-in user can join a group with an invitation
+/// token, but not by presenting another kind of token in its place.
 fn invitation_cases() -> Vec<RestCase> {
     const ONE: &str = "/v1/invitations/{invitation}";
     const ACCEPT: &str = "/v1/invitations";
@@ -324,8 +325,8 @@ fn invitation_cases() -> Vec<RestCase> {
     ]
 }
 
-/// Only the author, here the owner, may edit a message; group admins may also delete it. Any member
-/// may react.
+/// Returns the cases for editing, deleting and reacting to a message. Only the author, here the
+/// owner, may edit the message. The author and group admins may delete it. Any member may react.
 fn change_cases() -> Vec<RestCase> {
     const ONE: &str = "/v1/messages/{id}";
     const REACTION: &str = "/v1/messages/{id}/reaction";
@@ -421,6 +422,8 @@ fn send_cases() -> Vec<RestCase> {
     cases
 }
 
+/// Returns the cases for the conversation routes.
+///
 /// Anyone can compute a direct conversation's id from the user names. Callers who are not in the
 /// conversation must therefore get the same answer as if it did not exist.
 fn conversation_cases() -> Vec<RestCase> {
@@ -677,7 +680,8 @@ fn push_cases() -> Vec<RestCase> {
     const ONE: &str = "/v1/push/{push}";
     const REPLAY: &str = "/v1/push/{push}/replay";
     const NO_SUCH_REGISTRATION: &str = "no_such_registration";
-    // The owner's account has two registrations, so that each of its devices can delete one.
+    // The owner's account has two push registrations, so that each of the owner's two devices can
+    // delete one.
     let owner_push_path = |fixtures: &RestFixtures, caller: CallerKind| {
         let index = usize::from(caller == CallerKind::OwnersOtherDevice);
         format!("/v1/push/{}", fixtures.push_ids[index])
@@ -755,8 +759,9 @@ fn history_cases() -> Vec<RestCase> {
             without_body(path.clone())
         }));
     }
-    // Only the owner has written to `az-party`. For any other caller, the message id is beyond the
-    // end of their own conversation with that user.
+    // These cases ask for the caller's conversation with `az-party`, relative to a message id. Only
+    // the owner has written to `az-party`. For any other caller, that message id is beyond the end
+    // of their own conversation with `az-party`.
     for (bound, rule) in [
         ("after_id", AccessRule::OwnerAccount("beyond_end")),
         ("before_id", AccessRule::Authenticated),
@@ -906,7 +911,8 @@ fn profile_cases() -> Vec<RestCase> {
     ]
 }
 
-/// Only a user who may read an asset gets a link to it, and an access token is not a link.
+/// Returns the cases for signed download links. Only a user who may read an asset gets a link to
+/// it. An access token must not be accepted in place of a link.
 fn asset_link_cases() -> Vec<RestCase> {
     const CREATE: &str = "/v1/assets/{id}/link";
     const CODE: &str = "asset_not_accessible";
@@ -935,8 +941,8 @@ fn asset_cases() -> Vec<RestCase> {
         vec![case("POST", "/asset", "a file", AccessRule::Authenticated, |_, caller| {
             with_body("/asset", json!({ "by": format!("{caller:?}") }))
         })];
-    // These requests lack the tus version header, so they are refused and do nothing.
-    // Authentication is checked before the version, so they still test it.
+    // These requests lack the tus version header, so they are refused and do nothing. They still
+    // test authentication, because the node checks it before the version.
     const VERSION: AccessRule = AccessRule::RefusedAfterAuth("unsupported_version");
     const UPLOAD: &str = "/v1/uploads/{upload}";
     let upload = || without_body("/v1/uploads/1-00000000000000000000000000000000");
@@ -1145,8 +1151,8 @@ async fn register_webhook(world: &World, path: &str) -> String {
     created["id"].as_str().expect("an id").to_owned()
 }
 
-/// Creates an invitation for each caller. Each is to a separate group, because users who share a
-/// group become contacts.
+/// Creates an invitation for each caller, each to a separate group. Callers who joined the same
+/// group would become each other's contacts.
 async fn create_invitations(world: &World) -> BTreeMap<CallerKind, String> {
     let host = world.cluster.create_user(1, "az-host").await;
     let invitations = CallerKind::ALL.map(async |caller| {

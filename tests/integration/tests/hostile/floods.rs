@@ -83,9 +83,11 @@ pub(crate) async fn incomplete_frames(cluster: &Cluster) {
     }
 }
 
-/// Floods the node with invalid one-byte frames. In binary encoding the first one closes the
-/// connection. In text encoding each gets an error response, so backpressure stops a client that
-/// does not read them.
+/// Floods the node with invalid one-byte frames.
+///
+/// In the binary encoding, the first such frame closes the connection. In the text encoding, each
+/// frame gets an error response. If the client does not read those responses, backpressure keeps it
+/// from sending more.
 pub(crate) async fn small_frames(cluster: &Cluster) {
     let attacker = cluster.create_user(1, "sprinkler").await;
     let (stream, _) =

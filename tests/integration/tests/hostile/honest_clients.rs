@@ -17,7 +17,10 @@ use tokio_util::sync::CancellationToken;
 use transport::{ClientTls, FramedConnection};
 
 /// Timeout for the acknowledgement of each honest message. It is generous, to allow for a busy
-/// machine. That hides no bug, because a node that blocks on a hostile connection blocks forever.
+/// machine.
+///
+/// A long timeout hides no bug: if a hostile connection blocks the node at all, it blocks the node
+/// forever.
 const ACK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between the messages of one connection, to model people rather than a benchmark.
 const SEND_INTERVAL: Duration = Duration::from_millis(20);

@@ -62,8 +62,8 @@ async fn floods_and_malformed_frames_are_cut_off_without_blocking_others() {
     floods::connection_churn(&cluster).await;
     brute_force::guess_ids(&cluster).await;
     brute_force::guess_passwords(&cluster).await;
-    // A thread's CPU time is only counted in hundredths of a second. This check therefore relies on
-    // the hundreds of requests that the attacks above have made.
+    // This check comes after the attacks, because it needs their hundreds of requests. A thread's
+    // CPU time is counted in hundredths of a second, so a few requests would not show up.
     assert!(thread_used_cpu(&cluster, "background"), "HTTP requests run on the background threads");
     check_and_stop("floods", cluster, honest, before).await;
 }

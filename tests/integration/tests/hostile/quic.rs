@@ -108,10 +108,12 @@ pub(crate) async fn initial_packet_flood(cluster: &Cluster) {
             from.send_to(packet, cluster.client_address(1)).await.expect("sent");
         }
         let sent: usize = packets.iter().map(Vec::len).sum();
-        // Keep listening until some address has had a response, because a busy node responds late.
-        // This address may get none: the node answers each handshake only at the address from which
-        // it first arrived. The node retransmits its part of an unfinished handshake for a while
-        // and then gives up.
+        // Keep listening until at least one of the attacker's addresses has had a response, because
+        // a busy node responds late. The socket `from` itself may never get one: the node answers
+        // each handshake only at the address from which that handshake first arrived.
+        //
+        // The responses do come to an end. The node retransmits its part of an unfinished handshake
+        // for a while and then gives up.
         for round in 0..ROUNDS_MAX {
             received_total.fetch_add(count_response_bytes(&from).await, Ordering::Relaxed);
             if round >= ROUNDS_MIN && received_total.load(Ordering::Relaxed) > 0 {

@@ -265,7 +265,9 @@ async fn assert_conversation_lists_complete(new: &Cluster, groups_created: u64) 
         groups += 1;
         for role in ["owner", "guest"] {
             let member = ExternalClient::log_in(node, &name(role), "e").await;
-            // Outbox entries that were pending at the time of the backup are delivered now.
+            // The update of the member's conversation list may still have been in a shard's outbox
+            // at the time of the backup. The restored cluster delivers such pending updates now, so
+            // wait for that.
             wait_until("the group is listed", async || {
                 let list = member.request_ok("GET", "/v1/conversations", None).await;
                 let items = list["conversations"].as_array().expect("a list");

@@ -34,8 +34,8 @@ async fn connect(
     Client::connect(config(cluster), credentials).expect("valid")
 }
 
-/// The scenarios of this test share one node and run concurrently, so their waits for tokens
-/// overlap.
+/// The scenarios of this test share one node and run concurrently. That saves time, because their
+/// waits for tokens overlap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rust_client_works_with_an_application() {
     let cluster = Cluster::builder().nodes(1).start_with_issuers(&["app"]).await;

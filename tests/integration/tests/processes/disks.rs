@@ -53,8 +53,8 @@ async fn full_disk_refuses_messages_serves_reads_and_recovers_by_itself() {
     let mut stored_count = 0;
     wait_for(&mut chat, &mut stored_count, true).await;
 
-    // On a disk this small, the node reserves half of the space. Half of that reserve remains
-    // available for logins, logouts and deletions.
+    // On a disk this small, the node reserves half of the space, and refuses messages once only
+    // that reserve is left. Logins, logouts and deletions may still use half of the reserve.
     disk.fill_but(80);
     let refusal = wait_for(&mut chat, &mut stored_count, false).await;
     let detail = refusal["error"]["detail"].as_str().unwrap_or_default();

@@ -68,8 +68,8 @@ impl E2eeDevice {
         }
     }
 
-    /// Receives messages until a handshake from `sender` arrives. Messages sent before that may
-    /// still be encrypted for the previous set of devices.
+    /// Receives messages until a handshake (an MLS key change) from `sender` arrives. Messages sent
+    /// before that handshake may still be encrypted for the previous set of devices.
     async fn wait_for_handshake_from(&mut self, sender: &str) {
         loop {
             let item = with_timeout(self.inbox.next()).await.expect("the client is running");
@@ -507,7 +507,8 @@ async fn recovery_key_restores_edits_and_reactions_but_no_deleted_message() {
     let found = laptop.client.search_messages("HELLO", None, 10).await.expect("searched");
     assert_eq!(found.hits.iter().map(|hit| hit.id).collect::<Vec<_>>(), [kept]);
     let status = laptop.client.key_backup_status().await.expect("known");
-    // The backup has four entries, because the identity is stored as an entry too.
+    // The backup has four entries, one more than was restored, because the user's identity key is
+    // stored as an entry too.
     assert_eq!((status.state, status.entries, status.pending), (KeyBackupState::Active, 4, 0));
 
     let tablet = open(&anna.new_device("tablet").await, "tablet.db");
@@ -682,7 +683,8 @@ async fn what_an_unapproved_device_writes_or_edits_is_marked_also_after_a_restor
     };
     ben_device.client.approve_device(&code).await.expect("published");
     with_timeout(tablet.client.wait_for_approval()).await.expect("approved");
-    // Asking for the safety number makes the client fetch Ben's devices again.
+    // Asking for the safety number makes the client fetch Ben's devices again, so it learns that
+    // the tablet is now approved.
     phone.client.safety_number(ben_device.client.user()).await.expect("approved");
     assert_marked(&phone.client, &to_ben, &[]).await;
     assert_eq!(phone.timeline(&to_ben).await[1], "edited on the tablet+1");

@@ -1,5 +1,5 @@
-//! Tests of how a node gets an external issuer's keys: over HTTPS, and from a file on which reading
-//! blocks.
+//! Tests of how a node gets the keys of an external token issuer: over HTTPS, and from a key file
+//! whose reads block.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -44,7 +44,8 @@ async fn metrics_are_described_bounded_and_free_of_user_names() {
     let operator_page = operator_page.as_str().expect("text");
     assert_described_bounded_and_anonymous(operator_page, &names);
     assert!(series_value(operator_page, "synod_ack_seconds_count") > 0.0, "recorded metrics too");
-    // This makes one node send a typed request to the others.
+    // A health check makes one node send a typed request to the other nodes, so that such requests
+    // show up in the metrics.
     cluster.operator().await.get("/v1/cluster/health").await;
     let mut pages = String::new();
     for node in cluster.node_ids() {

@@ -37,8 +37,8 @@ async fn bootstrap_node_with_a_wiped_disk_cannot_rejoin_under_its_id() {
     cluster.stop_node(3).await;
     std::fs::remove_dir_all(cluster.node_dir(3).join("data")).expect("the data directory exists");
     let error = cluster.refused_start(3).await;
-    // Accept either reason. The node may be rejected first by the metadata group, or by a peer that
-    // has seen a later state of this node.
+    // Accept either reason, because it varies who rejects the node first. It may be the metadata
+    // group, or a peer that remembers a later state of this node than its wiped disk has.
     let reasons =
         ["registered with a different identity key", "behind the position it reported earlier"];
     assert!(reasons.iter().any(|reason| error.contains(reason)), "{error}");

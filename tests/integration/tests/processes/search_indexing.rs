@@ -37,8 +37,8 @@ async fn a_conversation_is_indexed_once_by_its_first_search_through_any_node() {
     }
     assert_eq!(metric("synod_search_messages_indexed_total").await, [MESSAGES]);
 
-    // Besides indexing, the other deferred work that a send causes is archiving the log. Check that
-    // the metrics report that work too.
+    // A send also causes a second kind of deferred work, besides indexing: its log entry must be
+    // archived. Check that the metrics report that work too.
     let mut last = MESSAGES;
     wait_until("entries wait for the next archive segment", async || {
         last += 1;

@@ -8,11 +8,11 @@ use tests::{BinaryClient, Cluster, MockServer, advance, cluster_test};
 
 use super::webhooks::register_webhook;
 
-/// How long to wait until a confirmation has reached every replica, and the push jobs that read the
-/// earlier state have ended.
+/// How long to wait until a confirmation has reached every replica, and until any push job that
+/// read the state from before the confirmation has ended.
 ///
-/// A user who leaves the foreground sooner than this may still be notified
-/// (`docs/reference/push-notifications.md`).
+/// If a user leaves the foreground sooner than this after confirming a message, they may still be
+/// notified of it (`docs/reference/push-notifications.md`).
 const CONFIRMATION_SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// A binary connection that acts like a browser tab.
@@ -71,8 +71,9 @@ async fn only_messages_received_in_the_background_are_pushed() {
     tab.receive_and_confirm().await;
     advance(CONFIRMATION_SETTLE_TIME).await;
     tab.set_background(true).await;
-    // Cara's message (seq 1) is still unread, but no notification for it arrives before or between
-    // the notifications for these two messages.
+    // Cara's message (seq 1) is still unread, but Ben's tab received it in the foreground. So no
+    // notification for it may arrive, either before or between the notifications for the next two
+    // messages.
     for seq in [2, 3] {
         chat.send_text_ok("hidden-ben", &format!("m{seq}"), "hello").await;
         assert_eq!(server.next_request().await.number_and_seq(), (seq, seq));

@@ -97,7 +97,7 @@ impl Phone {
     }
 
     /// Sends a message as Ann, waits until Bob's phone gets a notification, and returns the
-    /// message's path.
+    /// message's REST path.
     async fn ring(&mut self, group: &str, text: &str) -> String {
         let id = self.ann.send_to_group(group, text, json!({})).await;
         let message = self.google.next_request().await.json()["message"].take();

@@ -121,8 +121,9 @@ async fn online_user_is_not_notified_until_they_disconnect() {
     register_webhook(&cara, &server, "/cara").await;
     let mut ben_chat = ben.open_chat().await;
     let mut chat = anna.open_chat().await;
-    // Ben receives the message but does not confirm it. He is not notified while he is connected:
-    // the notifications for three later messages to Cara, who is offline, all arrive before his.
+    // Ben receives the message but does not confirm it. He must not be notified while he is
+    // connected. To show that, send three later messages to Cara, who is offline: all of her
+    // notifications must arrive before his.
     chat.send_text_ok("there-ben", "m1", "hello").await;
     ben_chat.next_messages(1).await;
     for n in 1..=3 {
@@ -151,8 +152,8 @@ async fn delivered_and_own_messages_cause_no_notification() {
     ben_chat.send_text_ok("reached-anna", "m2", "two").await;
     ben_chat.close().await;
     chat.send_text_ok("reached-ben", "m3", "three").await;
-    // The first notification is for the third message: the first was delivered, and the second was
-    // ben's own.
+    // The first notification is for the third message. The first message needed none because it was
+    // delivered, and the second because ben sent it himself.
     assert_eq!(server.next_request().await.number_and_seq(), (1, 3));
 }
 
@@ -392,8 +393,8 @@ async fn new_leader_resends_an_unacknowledged_notification_unchanged() {
     chat.send_text_ok("kill-ben", "m1", "text").await;
     let first = server.next_request().await;
     assert_eq!(first.number_and_seq(), (1, 1));
-    // Notification 1 is unanswered and will be retried. A second message must not change the
-    // content of that retry.
+    // The webhook has not answered notification 1, so that notification will be retried. A second
+    // message must not change the content of the retry.
     chat.send_text_ok("kill-ben", "m2", "text").await;
     cluster.kill(leader);
     let second = server.next_request().await;

@@ -170,7 +170,8 @@ struct User {
     rng: ChaCha8Rng,
 }
 
-/// The newest message of each conversation that has not been marked as read.
+/// For each conversation with messages that have not been marked as read, the seq of the newest
+/// such message.
 type Unread = Arc<Mutex<BTreeMap<ConversationId, Seq>>>;
 
 impl User {

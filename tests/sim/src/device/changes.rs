@@ -1,9 +1,9 @@
-//! Message operations of a simulated device: it edits or deletes its own messages and reacts to
-//! any.
+//! Message operations of a simulated device: it edits or deletes its own messages, and reacts to
+//! anyone's. An accepted operation is called a *change*.
 //!
 //! An operation is retried under the same change id until the response is definite. Acknowledged
-//! and delivered changes are recorded in the history. Each connection must deliver the changes of a
-//! conversation in order.
+//! and delivered changes are recorded in the history that the checkers read. Each connection must
+//! deliver the changes of a conversation in order.
 
 use std::collections::BTreeMap;
 

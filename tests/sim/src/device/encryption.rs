@@ -1,9 +1,12 @@
 //! A simulated device's view of the keys of an end-to-end encrypted conversation.
 //!
-//! The device sends plaintext until it learns of a handshake, then encrypts under the latest epoch
-//! that it knows. It sometimes commits new keys, possibly at the same time as another device. There
-//! is no real cryptography: the cluster checks only the framing of handshakes, so the content is
-//! plain bytes that name the epoch.
+//! The keys are changed by a *handshake*, also called a *key commit*: a message that starts a new
+//! epoch. The device sends plaintext until it learns of a handshake, then encrypts under the latest
+//! epoch that it knows. It sometimes sends a key commit itself, possibly at the same time as
+//! another device.
+//!
+//! There is no real cryptography: the cluster checks only the framing of handshakes, so the content
+//! is plain bytes that name the epoch.
 
 use std::sync::Arc;
 
@@ -26,7 +29,8 @@ pub(super) struct KeyState {
     id: ConversationId,
     /// The number of key commits; 0 while the conversation is not encrypted.
     epoch: u64,
-    /// The number of the latest known change. The device knows the membership as of this change.
+    /// The number of the conversation's latest change (such as a membership change) that the device
+    /// knows of. The device knows the membership as of that change.
     known_change: u64,
     /// True for the owner of a group, and for both users of a direct conversation.
     may_enable_encryption: bool,

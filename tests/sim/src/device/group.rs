@@ -80,9 +80,9 @@ impl Device {
         let group = self.rng.pick(&groups).clone();
         let member = 1 + self.rng.index(ctx.settings.users - 1);
         let known = self.group_admin.groups[&group].get(&member).copied().flatten();
-        // A removed member who is added again may see the messages that were sent in between, so
-        // the checkers cannot detect a leak to such a member. One user is therefore removed
-        // permanently, and must then receive nothing.
+        // Remove one user permanently, so that the checkers can verify that a removed member
+        // receives nothing. They cannot verify that for a member who is added again, because such a
+        // member is allowed to see the messages that were sent in between.
         let stays_removed = ctx.settings.users > 2 && member == ctx.settings.users - 1;
         let add = match known {
             Some(false) if stays_removed => return,

@@ -120,8 +120,9 @@ impl Device {
     fn on_status(&mut self, status: &frames::Status, ctx: &mut DeviceContext<'_>) {
         let Some(id) = parse_conversation_id(&status.conversation) else { return };
         if self.is_second_connection() {
-            // Statuses from two nodes may arrive out of order, so only the statuses on the first
-            // connection are recorded.
+            // Record only the statuses that arrive on the device's first connection. The second
+            // connection usually goes to another node, and statuses from two nodes may arrive out
+            // of order.
             return;
         }
         let conv = ctx.run_log.conversation_ref(id);
@@ -159,7 +160,9 @@ impl Device {
             let op = self.confirm_op(&request, Some(ctx.run_log.recorder().code(&problem.code)));
             ctx.run_log.complete(now, pending.handle, kind, op);
             if definite && !problem.retryable {
-                // A permanent refusal, for example after removal from the group: stop confirming.
+                // The refusal is permanent, for example because the user was removed from the
+                // group. Treat everything received so far as confirmed, so that the device stops
+                // trying to confirm it.
                 let progress = self.progress.entry(request.id).or_default();
                 progress.confirmed_delivered = progress.received;
                 progress.confirmed_read = progress.received;

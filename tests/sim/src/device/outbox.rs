@@ -1,5 +1,7 @@
-//! How a simulated device sends messages. It numbers them, and retries each one unchanged until the
-//! response is definite.
+//! How a simulated device sends messages. It gives each an *order number*, its position among the
+//! device's messages to that conversation, and retries it unchanged until the response is definite.
+//!
+//! The device has one send queue, called a *lane*, per conversation.
 //!
 //! In some conversations the device uses no order numbers. Only the message id then deduplicates
 //! retries, and pipelined messages keep their order only as long as none is retried. In these
@@ -8,9 +10,10 @@
 //! The device abandons a message only if it was refused and no attempt has an unknown outcome. The
 //! next message then reuses its order number.
 //!
-//! A message that is refused because of its keys is different. Epochs only increase, so none of its
-//! attempts can be accepted any more. The message therefore counts as definitely failed, and is
-//! sent again with other keys under the same order number.
+//! The exception is a message that is refused because of its encryption keys. Epochs only increase,
+//! so none of its attempts can be accepted any more, not even one with an unknown outcome. The
+//! message therefore counts as definitely failed, and is sent again with other keys under the same
+//! order number.
 
 use std::collections::VecDeque;
 
@@ -42,9 +45,11 @@ pub(crate) struct SendLane {
     /// The maximum number of messages in flight.
     pub(super) window: usize,
     pub(super) numbered: bool,
-    /// Set if this device forgets its order numbers when it restarts. The order numbers that it
-    /// sends then differ from its own count of messages, which `next_order` continues across
-    /// restarts.
+    /// The numbering state of a device that forgets its order numbers when it restarts; `None` for
+    /// other devices.
+    ///
+    /// Such a device sends order numbers that differ from its own count of messages. That count is
+    /// `next_order`, and it continues across restarts.
     pub(super) numbering: Option<Numbering>,
     pub(super) last_seq: u64,
     /// False for a group that does not exist yet.
@@ -210,8 +215,9 @@ impl SendLane {
     /// Returns whether this is a group lane in which every message in flight has had an attempt
     /// with an unknown outcome.
     ///
-    /// The device cannot abandon such a message when it is refused, because the earlier attempt may
-    /// have been stored. The drain at the end of a run therefore does not wait for the message.
+    /// If such a message is then refused, the device cannot abandon it, because the earlier attempt
+    /// may have been stored. The message may thus stay in the lane forever. When the run ends and
+    /// waits for devices to finish their sends, it therefore does not wait for this message.
     pub(super) fn is_blocked(&self) -> bool {
         let mut in_flight = self.unacked.iter().take(self.window);
         in_flight.all(|msg| msg.outcome_unknown) && matches!(self.to, Recipient::Group(_))
@@ -418,8 +424,8 @@ impl Device {
             return;
         }
         lane.next_order = msg.order;
-        // Also record the messages queued behind this one as refused. They were never sent, because
-        // group lanes have a window of 1.
+        // Also record the messages queued behind the refused one as refused. They were never sent,
+        // because a group lane has only one message in flight at a time.
         for msg in lane.unacked.drain(index..) {
             msg.complete(
                 SendOrigin { conv: lane.conv, device_ref },

@@ -1,11 +1,12 @@
 //! Simulates restarts of a client that has no persistent store.
 //!
-//! On a restart, the client abandons its unanswered sends and forgets its order numbers. The
-//! network still holds some of those sends, and delivers them later.
+//! On a restart, the client abandons its unanswered sends and forgets its order numbers (the
+//! numbers with which it counts its messages to each conversation). The network still holds some of
+//! those sends, and delivers them later.
 //!
-//! The history records each message under the device's own count of messages, which survives a
-//! restart. The `session` check can therefore detect an abandoned send that is stored after a later
-//! one.
+//! The history that the checkers read does not use the order numbers. It records each message under
+//! a separate count of the device's messages, which survives a restart. The `session` check can
+//! therefore detect an abandoned send that is stored after a later one.
 
 use chat::{Fingerprint, MessageId};
 use proto::frames;

@@ -1,5 +1,5 @@
-//! Lets a script record the typed peer requests that one node sends, and delay those with a given
-//! name.
+//! Lets a scripted scenario record the typed requests that one node sends to its peers, and delay
+//! the requests that have a given name.
 //!
 //! Such a delay is realistic: a node handles typed requests concurrently, so any request may finish
 //! after later ones.

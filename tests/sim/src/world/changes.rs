@@ -1,5 +1,5 @@
-//! Records a replica's final view of a conversation's changes, and of the content of its edited and
-//! deleted messages.
+//! At the end of a run, records what a replica has stored for a conversation: its changes (such as
+//! edits and deletions), and the content of its edited and deleted messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 

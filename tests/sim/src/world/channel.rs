@@ -1,8 +1,9 @@
 //! Simulates a channel next to the devices' conversations, under the same faults. Its owner and an
 //! admin post, other members try to post, and members join, leave and are removed.
 //!
-//! A channel has no cursors, so the delivery checks of the history do not apply to it. This module
-//! checks the following instead:
+//! A channel has no delivery cursors. Instead of the posts that it missed, a connection gets the
+//! channel's *head*, which has the latest seq. The history's delivery checks therefore do not
+//! apply, and this module checks the following instead:
 //! * A connection receives the posts after the latest head, without gaps, until it is sent `Left`.
 //! * A member receives no post that was first sent after their removal was acknowledged.
 //! * No post of an ordinary member is stored.
@@ -56,7 +57,8 @@ struct Participant {
     behavior: Behavior,
     probe: usize,
     reconnect_at: Time,
-    /// The seq that the connection must receive next; `None` before a head and after `Left`.
+    /// The seq that the connection must receive next. It is `None` until the connection has
+    /// received the channel's head, and again after a `Left` frame.
     next_seq: Option<u64>,
     /// The number of posts that had been sent when the user's final removal was acknowledged.
     removed_after: Option<u64>,

@@ -1,10 +1,11 @@
-//! Episodes: short scripts that a run plays after its final read. Most need more nodes than
-//! replicas.
+//! Episodes: short scripts that a run plays at its end, after it has read every replica. Most need
+//! more nodes than replicas.
 //!
 //! Random traffic hides some bugs: if a connection misses something, the next message or reconnect
 //! repairs that, and the history shows nothing wrong. An episode instead uses new users in an
 //! otherwise idle cluster, injects one fault at one moment, and checks a connection that stays
-//! open. It starts from the placement, leaders and sources that the run's faults have left.
+//! open. It starts from the cluster state that the run's faults have left: the placement of shards,
+//! their leaders, and each gateway's sources.
 //!
 //! A *gateway* is the node that a client is connected to. For a shard that the gateway does not
 //! hold, its *source* is the replica that it queries and polls. A *probe* is a client that the
@@ -34,8 +35,8 @@ use crate::network::{LatencyRange, MS, SECOND, Time};
 use crate::probe::Probe;
 use crate::rng::SeededRng;
 
-/// The maximum network delay during episodes. It is short, because episodes need several round
-/// trips within one of a node's one-second timeouts.
+/// The maximum network delay during episodes. It is short, because several round trips must fit
+/// within a node's timeouts of one second.
 const NETWORK_DELAY_MAX: Time = 5 * MS;
 /// After this time, a node has noticed a change of connectivity and has chosen its sources again.
 const DETECTION_TIME: Time = 700 * MS;
@@ -122,8 +123,9 @@ impl World {
             self.trace(&format!("episode {episode:?} begins"));
             let incarnations = self.network.0.lock().incarnations.clone();
             let verdict = self.play(episode);
-            // A damaged disk can still stop a node during an episode. The episode is then skipped
-            // instead of failed, because the monitor already checks such exits.
+            // A disk that was damaged earlier in the run can still make a node exit during an
+            // episode. The episode then counts as skipped instead of failed, because the monitor
+            // already checks such exits.
             let restarts_nodes = episode == Episode::OldConversation
                 || (episode == Episode::EveryReplicaDamaged && !self.monitor.has_damage());
             let has_restarted =

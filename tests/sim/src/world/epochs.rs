@@ -108,8 +108,8 @@ impl World {
         }
     }
 
-    /// Call this after replaying a replica's whole log. It records a violation for each
-    /// disagreement with that log.
+    /// Compares what the cluster reports about a conversation's epoch with a replica's log, and
+    /// records a violation for each disagreement. Call it after replaying that replica's whole log.
     ///
     /// It checks the replica's rows, the response of the replica's node, and the responses of the
     /// nodes without a replica.

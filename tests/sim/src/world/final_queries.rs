@@ -1,9 +1,10 @@
-//! The final REST queries of a drained run.
+//! The final REST queries of a run, made once all requests are answered and all messages delivered.
 //!
-//! Reads conversation lists and encryption state at every node. Then takes one user offline
-//! permanently and reads presence. By that time the nodes must have compared their replicas.
+//! This module reads conversation lists and encryption state at every node. It then takes one user
+//! offline permanently and reads presence. Finally it checks that the nodes have compared their
+//! replicas at least once.
 //!
-//! Invariant: every node gives a request the same status, whichever shards it holds.
+//! Invariant: every node answers a request with the same HTTP status, whichever shards it holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,8 +21,10 @@ use crate::network::{SECOND, Time};
 
 /// An idle node must respond within this time.
 const QUERY_TIMEOUT: Time = 10 * SECOND;
-/// How long to wait before checking that a user is shown as offline. The limit is 5 s plus 1 s
-/// after the user's last frame, and the remaining time allows for that frame's network delay.
+/// How long to wait before checking that a user is shown as offline.
+///
+/// A user must be shown as offline within 5 s plus 1 s of their last frame. The rest of this time
+/// allows for that frame's network delay.
 const OFFLINE_WAIT: Time = 8 * SECOND;
 /// The largest allowed page of the conversation list. No simulated user has more conversations.
 const LIST_PAGE_MAX: usize = 100;

@@ -30,6 +30,7 @@ impl World {
         let is_formed = |world: &Self| {
             world.servers.iter().all(Server::is_ready)
                 && world.monitor.placement.config().is_some()
+                // If the cluster forms by joins, also wait until every shard has all its replicas.
                 // No fault may begin while a shard still depends on the first node alone.
                 && (!world.settings.forms_by_joins || world.is_fully_placed())
         };

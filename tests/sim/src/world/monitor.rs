@@ -48,8 +48,8 @@ pub(crate) struct InvariantMonitor {
     /// The observer ids of cursor samples, by (node, incarnation, number of deleted replicas).
     observers: BTreeMap<(usize, u64, u64), u32>,
     damaged: BTreeSet<usize>,
-    /// For each node, the number of failed fsyncs so far, and the failed fsync after which the node
-    /// has not exited yet, if any.
+    /// For each node, the number of failed fsyncs so far. If the node has yet to exit because of a
+    /// failed fsync, the second value describes that fsync.
     failed_fsyncs: BTreeMap<usize, (u64, Option<FailedFsync>)>,
     next_cursor_check: Time,
     /// The divergences that the nodes have reported so far.
@@ -173,9 +173,10 @@ impl InvariantMonitor {
 
     /// Records every replica's cursors, which must not decrease within an incarnation.
     ///
-    /// The checkers compare only the samples of one observer, and each incarnation of each node is
-    /// a separate observer. A node also becomes a new observer when it deletes a replica, because
-    /// it may get the shard again and replay its log from an earlier point.
+    /// Each sample is recorded under an observer id, and the checkers compare only samples with the
+    /// same id. Each incarnation of each node has its own id. A node also gets a new id when it
+    /// deletes a replica. It may get that shard again and replay its log from an earlier point, so
+    /// its cursors may then be lower.
     pub(crate) fn sample_cursors(
         &mut self,
         now: Time,
@@ -276,9 +277,9 @@ impl InvariantMonitor {
     fn may_be_due_to_tables(&self, server: &Server, reason: &str) -> bool {
         let mentions = |texts: &[&str]| texts.iter().any(|text| reason.contains(text));
         let has_disk_failed = mentions(&["the simulated machine", "injected fault", "is full"]);
-        // A damaged journal can stop a node with many different errors, but none of those errors
-        // names the disk of the tables. An error that does name that disk is therefore not due to
-        // the journal.
+        // Decide whether a damaged journal could explain the error instead. A damaged journal can
+        // stop a node with many different errors, but none of them names the tables' disk, which is
+        // called `memory`. So an error that names that disk is not due to the journal.
         let may_be_journal = self.has_damage() && !mentions(&["`memory"]);
         server.tables.has_lost_rows() && !has_disk_failed && !may_be_journal
     }

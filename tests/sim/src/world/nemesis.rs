@@ -296,8 +296,8 @@ impl World {
         });
         expired.iter().for_each(|planned| self.heal_fault(planned));
         for (at, node, crash) in std::mem::take(&mut self.pending_crashes) {
-            // A node whose disk has stopped usually exits by itself before this deadline; see
-            // `on_node_exit`.
+            // Crash each node whose deadline `at` has passed. That is the fallback: a node whose
+            // disk has stopped usually exits by itself before the deadline; see `on_node_exit`.
             if at > now {
                 self.pending_crashes.push((at, node, crash));
             } else if self.is_running(node) {

@@ -13,8 +13,8 @@ use crate::server::{Server, ServerState};
 
 /// How often the operator retries a command that it could not propose.
 const RETRY_INTERVAL: Time = 20 * MS;
-/// How often the operator proposes the split threshold. Each such proposal changes the cluster
-/// config, which makes a pending move stale.
+/// How often the operator proposes the size at which shards are split. It does so rarely, because
+/// each such proposal changes the cluster config, which makes a pending move stale.
 const THRESHOLD_RETRY_INTERVAL: Time = 250 * MS;
 /// The shortest allowed delay before the cluster replaces the replicas of an unreachable node.
 const REPAIR_AFTER: Duration = Duration::from_secs(10);

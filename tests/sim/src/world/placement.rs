@@ -100,8 +100,8 @@ impl PlacementMonitor {
         self.deletions.get(&node).copied().unwrap_or(0)
     }
 
-    /// Checks the samples. Returns (node, group) for each replica that was deleted since the
-    /// previous samples were taken.
+    /// Checks the placement invariants on the latest samples of the nodes' state. Returns (node,
+    /// group) for each replica that was deleted since the previous samples were taken.
     pub(super) fn check(
         &mut self,
         now: Time,

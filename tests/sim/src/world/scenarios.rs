@@ -1,7 +1,8 @@
-//! Regression scenarios. Each scripts a case that a random seed once produced, so that the case is
-//! still tested after a change to what the seeds draw.
+//! Regression scenarios. Each one scripts a situation that a random seed once produced. That way
+//! the situation is still tested when a change to the simulator makes the seed draw something else.
 //!
-//! Each script fails unless its case occurs. The history then goes through all checks.
+//! A script fails if its situation does not arise. Afterwards, the history of the run goes through
+//! all the usual checks.
 
 mod availability;
 mod load;
@@ -192,8 +193,8 @@ fn without_predecessors_the_checker_reports_the_abandoned_send() {
     assert!(report.violations.iter().any(is_found), "{report}");
 }
 
-/// Regression test: the session forgot its position when the member was removed, and sent old
-/// messages again.
+/// Regression test: when a member was removed, their session forgot how far it had delivered the
+/// group's messages. It later sent old messages again.
 #[test]
 fn a_member_who_is_removed_and_added_again_receives_nothing_twice() {
     assert_passes(Settings { groups: 1, ..settings() }, |world| {
@@ -246,8 +247,8 @@ fn a_sender_that_reconnects_to_a_lagging_node_sees_no_status_go_back() {
     });
 }
 
-/// Regression test: the leader waited 30 s for the lost response, and sent the follower no entries
-/// meanwhile.
+/// Regression test: when a follower's response to a snapshot was lost, the leader waited 30 s for
+/// it, and sent the follower no entries meanwhile.
 #[test]
 fn a_follower_catches_up_after_the_response_to_its_snapshot_is_lost() {
     assert_passes(Settings { snapshot_entries: 20, keep_entries: 0, ..settings() }, |world| {
@@ -373,8 +374,8 @@ fn a_former_leader_abandons_its_comparison_of_replicas() {
         let view = world.servers[old].view().ok_or("the leader runs")?;
         world.servers[old].spawn(view.transfer_leader(SHARD, new as u64 + 1));
         world.wait_for("leadership moves", |world| world.leads(new) && !world.leads(old))?;
-        // The former leader polls every 250 ms, and notices after its next poll that it no longer
-        // leads.
+        // Give the former leader time to notice that it no longer leads. Its comparison polls every
+        // 250 ms, and notices after the next poll.
         world.run_for(400 * MS);
         ensure("the comparison cannot have ended", world.applied(new) < index)?;
         let compared =

@@ -25,8 +25,9 @@ use transport::{ClientTls, Encoding, FramedConnection};
 /// The schema of the binary client frames.
 const SCHEMA: &str = include_str!("../../../../../proto/schema/frames.proto");
 /// How many frames are pipelined on one connection after an invalid token. The first response must
-/// refuse the token. With one connection per frame, the test would need a thousand more
-/// connections.
+/// refuse the token.
+///
+/// The frames share a connection because the test would otherwise need a thousand more connections.
 const FRAMES_PER_BAD_TOKEN: usize = 8;
 
 /// Returns the field names of the oneof `name` of `message` in a protobuf schema.
@@ -228,7 +229,7 @@ enum BinaryTransport {
     WebTransport,
 }
 
-/// A connection with binary frames that keeps every frame it receives.
+/// A connection that uses binary frames. It keeps every frame that it receives.
 struct BinaryConnection {
     conn: FramedConnection,
     received: Vec<Bytes>,
@@ -282,7 +283,7 @@ impl BinaryConnection {
         let _ = self.conn.writer.send(&mut frames).await;
     }
 
-    /// Sends a frame, repeats it while a rate limit refuses it, and returns the verdict.
+    /// Sends a frame and returns the verdict. If a rate limit refuses the frame, sends it again.
     async fn request(&mut self, frame: &client_frame::Frame) -> Verdict {
         let attempts = async {
             loop {
@@ -296,8 +297,8 @@ impl BinaryConnection {
         with_timeout(attempts).await
     }
 
-    /// Reads frames up to the next response, and returns its verdict. Other frames are skipped but
-    /// kept.
+    /// Reads frames up to the next response, and returns that response's verdict. The other frames
+    /// do not affect the verdict, but the connection still keeps them.
     async fn read_verdict(&mut self) -> Verdict {
         loop {
             let Ok(Some(bytes)) = with_timeout(self.conn.reader.next()).await else {

@@ -25,8 +25,8 @@ use super::frames::oneof_fields;
 /// The schema of the peer protocol.
 const SCHEMA: &str = include_str!("../../../../../proto/schema/peer.proto");
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The node whose certificate the test uses to impersonate it. The real node is stopped during that
-/// time.
+/// The node that the test impersonates, by using that node's certificate. The real node is stopped
+/// during that time.
 const IMPERSONATED_NODE: u64 = 3;
 
 /// The kinds of caller on the peer port, by the certificate that they present.
@@ -226,7 +226,7 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
 /// An id of 16 bytes that no conversation or asset has.
 const ID: &str = "0123456789abcdef";
 
-/// Returns harmless typed requests to the sessions, assets, digests and disk of a node.
+/// Returns harmless requests to a node's subsystems: sessions, assets, digests and disk.
 fn subsystem_requests() -> [(&'static str, forward_request::Request); 9] {
     const USER: &str = "az-owner";
     let signal = |signal| json!({ "signal": signal, "recipients": [] });

@@ -291,7 +291,8 @@ async fn a_bot_gets_messages_as_they_are_now_and_no_plaintext_in_an_encrypted_co
     let (text, finish) = with_timeout(called.recv()).await.expect("a call");
     assert_eq!(text, "last");
 
-    // A message that was handled during a suspension is marked as read afterwards.
+    // If the handler finishes with a message while the client is suspended, the message is marked
+    // as read after the client has resumed.
     bot.suspend().await.expect("it has a directory");
     finish.send(()).expect("the handler waits");
     bot.resume().await.expect("the store opens");

@@ -27,8 +27,8 @@ fn second_process(world: &World, device: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// The test would notice if Alice encrypted two messages with the same key. Bob deletes each key
-/// after use, so he could not decrypt the second of them.
+/// Key reuse is detected indirectly. Bob deletes each key after use, so if Alice encrypted two
+/// messages with the same key, he could not decrypt the second one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_process_loses_no_message_or_file_and_uses_no_key_twice() {
     let world = World::start().await;

@@ -48,8 +48,8 @@ impl World {
         self.play_partial_failure(PARTIAL_FAILURES[choice])
     }
 
-    /// Runs the availability check with this fault. An episode is skipped if it cannot set up its
-    /// situation, but this function reports that as a failure too.
+    /// Runs the availability check with this fault. Fails on a violation, and also if the check
+    /// cannot set up its situation, which would merely skip a normal episode.
     #[cfg(test)]
     pub(in crate::world) fn check_availability(&mut self, fault: FaultBuilder) -> Outcome {
         self.play_partial_failure(fault)
@@ -63,8 +63,9 @@ impl World {
             nodes >= 3 && self.servers.iter().all(Server::is_ready),
         )?;
         self.wait_for("the replicas settle", Self::replicas_are_settled)?;
-        // Wait for the readiness checks, as a load balancer would have done. A node that has never
-        // been ready waits for missing peers before it becomes ready.
+        // Wait until every node passes its readiness check, as a load balancer would have done
+        // before the fault. This must happen first, because a node that has never been ready waits
+        // for missing peers before it becomes ready.
         self.wait_for("every node passes its readiness check", |world| {
             let mut gateways = world.servers.iter().filter_map(Server::gateway);
             gateways.all(|gateway| gateway.readiness().ready)

@@ -1,4 +1,8 @@
-//! Episodes about the remote event stream and the queries with which a gateway delivers messages.
+//! Episodes about how a gateway (the node that a client is connected to) delivers messages from
+//! shards that it does not hold.
+//!
+//! The gateway polls one replica of such a shard, its *source*, for events. This is the *remote
+//! event stream*. The gateway also sends queries to that replica.
 
 use super::{Fixture, Verdict, check};
 use crate::faults::Fault;
@@ -15,13 +19,15 @@ const ROUNDS: usize = 20;
 
 impl World {
     /// A user connects, and the gateway sends a poll that asks for this user's events. While the
-    /// poll is in flight, the last message of one of the user's conversations is stored.
+    /// poll is in flight, a message is stored in one of the user's conversations. No other message
+    /// follows it.
     ///
     /// The remote event stream omits that message, so the session must read it from the shard.
     pub(super) fn message_during_connect(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { gateway, receiver, direct, .. } = fixture;
-        // Send one message in advance. A conversation's first message changes the user's
-        // conversation list, and that alone would make a session read the conversation.
+        // Send one message in advance, so that the message under test is not the conversation's
+        // first. A first message changes the user's conversation list. That alone would make the
+        // session read the conversation, and would hide a bug.
         self.send_direct(fixture)?;
         let until = self.now + SLOW_REQUEST;
         let delay = Delay { request_until: until, ..Delay::default() };
@@ -154,8 +160,11 @@ impl World {
         self.wait_for("a confirmation is answered", |it| it.probes[receiver].is_confirmed(tag))
     }
 
-    /// Counts the intercepted shard queries. In runs in which mailboxes drop hints, sessions have
-    /// to read the missed data from the shard. Those reads are expected, so they are not counted.
+    /// Counts the intercepted shard queries.
+    ///
+    /// In some runs, a connection's mailbox drops hints (its notifications that there is new data).
+    /// The session then has to read the missed data from the shard. Those reads are expected, so
+    /// they are not counted.
     fn count_queries(&self, node: usize) -> usize {
         let drops_hints = self.settings.mailboxes.is_some();
         let mut names = self.network.intercepted();

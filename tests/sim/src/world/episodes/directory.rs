@@ -1,5 +1,5 @@
-//! Episodes about the directory of connections, and about connections that open without waiting for
-//! every shard.
+//! Episodes about the directory that tracks where users are connected, and about connections that
+//! open without waiting for every shard.
 
 use cluster_config::Slot;
 
@@ -45,8 +45,9 @@ impl World {
         let is_steady = self.probes[receiver].presence_updates() == [true];
         check("presence: blink: a connected user is shown as offline", is_steady)?;
 
-        // Skip this check if mailboxes hold only one hint. Such a mailbox reserves its only entry
-        // for messages, and drops every typing indicator.
+        // Skip this check in runs in which a connection's mailbox (its queue of notifications)
+        // holds only one entry. Such a mailbox reserves that entry for messages, and drops every
+        // typing indicator.
         if self.settings.mailboxes.is_none_or(|it| it.hints_max > 1) {
             self.probes[receiver].start_typing(direct);
             let violation = "presence: a typing indicator does not arrive";
@@ -69,8 +70,8 @@ impl World {
         self.expect_presence(receiver, true)
     }
 
-    /// A user connects, but the gateway's source for another shard learns of that late. Meanwhile a
-    /// message for the user is stored in that shard.
+    /// A user connects to a gateway. The replica that the gateway polls for another shard learns of
+    /// the new connection late. Meanwhile a message for the user is stored in that shard.
     ///
     /// The connection must open at once, and must still get the message.
     pub(super) fn slow_other_shard(&mut self, fixture: &Fixture) -> Verdict {
@@ -88,8 +89,9 @@ impl World {
             }
         };
         let group = self.create_group(fixture, other)?;
-        // Send one message in advance. A conversation's first message changes the user's
-        // conversation list, and that alone would make a session read the conversation.
+        // Send one message in advance, so that the message under test is not the conversation's
+        // first. A first message changes the user's conversation list. That alone would make the
+        // session read the conversation, and would hide a bug.
         self.store_message(fixture.sender, &group.to)?;
         self.run_for(DETECTION_TIME + SECOND);
 

@@ -1,5 +1,7 @@
-//! The episode about dormant conversations, which a new connection skips if the user's list is long
-//! (`docs/design/inbox.md`). Their missed messages must still be delivered.
+//! The episode about dormant conversations: idle conversations that a new connection does not look
+//! up if the user's conversation list is long (`docs/design/inbox.md`).
+//!
+//! Messages that a device missed in such a conversation must still be delivered.
 
 use chat::ConversationId;
 use cluster_config::Slot;

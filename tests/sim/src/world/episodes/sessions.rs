@@ -10,8 +10,11 @@ use crate::world::script::ensure;
 const REJECTED_WITHIN: Time = 5 * SECOND;
 
 impl World {
-    /// A device signs out while its gateway and the gateway's source are in a minority partition.
-    /// The source keeps answering the gateway's polls, but that must not keep the session valid.
+    /// A device signs out. Meanwhile, the node that it is connected to (the gateway) and the
+    /// replica that the gateway polls are together in a minority partition.
+    ///
+    /// That replica keeps answering the gateway's polls, but the answers must not keep the session
+    /// valid.
     pub(super) fn sign_out_in_minority(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { gateway, receiver, direct, followers: [source, _], .. } = fixture;
         self.send_direct(fixture)?;
@@ -29,8 +32,9 @@ impl World {
         check("sign-out: served: a session reads history 5 s after it has ended", is_rejected)
     }
 
-    /// During catch-up, a connection fails to read one conversation. The gateway's checkpoint is
-    /// nevertheless past that conversation's last message.
+    /// During catch-up, a connection fails to read one conversation, and so misses its last
+    /// message. The gateway's position in the shard's events (its checkpoint) is nevertheless past
+    /// that message.
     ///
     /// When the device reconnects with its latest resume token, it must still receive that message.
     pub(super) fn resume_after_failed_read(&mut self, fixture: &Fixture) -> Verdict {

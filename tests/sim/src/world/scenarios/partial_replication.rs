@@ -69,8 +69,8 @@ impl World {
 /// Checks that every episode can create the situation that it tests. In a random run, an episode
 /// that cannot do so only adds a note to the report.
 ///
-/// The remote event stream keeps its default retention here, so the gateway that is cut off finds
-/// no gap in the stream.
+/// Replicas keep their events for other nodes for the default time here. So a node that an episode
+/// cuts off finds no gap in those events when it returns.
 #[test]
 fn every_episode_takes_place() {
     let episodes: &[Episode] = &[
@@ -105,7 +105,8 @@ fn a_shard_without_a_quorum_does_not_stop_connects_and_messages_in_other_shards(
         world.place(unused, [3, 4, 0])?;
         world.kill(&[3, 4]);
         world.run_for(10 * SECOND);
-        // Node 0 has the last replica of that shard, and node 5 has no shard at all.
+        // Connect through the two special nodes. Node 0 has the last running replica of the
+        // `unused` shard, and node 5 has no shard at all.
         for nodes in [[0, 5], [5, 0]] {
             world.connect(0, nodes[0])?;
             world.connect(1, nodes[1])?;
@@ -122,10 +123,11 @@ fn sends_and_receipts_in_a_known_conversation_make_no_shard_query() {
     /// The period in which queries are counted. It is long enough to include the periodic check of
     /// each session, which does need a query.
     const WINDOW: Time = 8 * SECOND;
-    /// How many more of those periodic queries may fall into one window than into another.
+    /// By how much the number of periodic session checks may differ between two windows.
     const PERIODIC_QUERIES_SLACK: usize = 6;
     const GATEWAY: usize = 4;
-    // Devices read history only once, and the event feed is not read while queries are counted.
+    // Avoid other sources of queries. Devices read history only once, and the event feed is not
+    // read while queries are counted.
     let quiet = Settings { shards: 2, read_interval: 1 << 30, ..five_nodes() };
     assert_passes(quiet, |world| {
         world.place_all_on_first_nodes()?;
@@ -191,8 +193,8 @@ fn connections_keep_receiving_when_the_source_of_their_node_is_killed() {
         world.connect(0, 3)?;
         world.connect(1, 4)?;
         let connections = world.connections();
-        // A node keeps using its source replica until that replica fails. Killing each replica in
-        // turn is therefore sure to hit the source.
+        // A node that does not hold a shard keeps polling the same replica until that replica
+        // fails. Killing each replica in turn is therefore sure to hit the one in use.
         for replica in 0..3 {
             world.wait_for_messages("messages flow with all replicas")?;
             world.kill(&[replica]);

@@ -76,8 +76,8 @@ fn a_node_with_older_tables_fetches_what_it_lacks() {
 
 /// Regression test: when all replicas were damaged, every node discarded its tables.
 ///
-/// This test requires the episode to pass. A random run only adds a note if the episode finds no
-/// bits to flip.
+/// This test plays the episode for that situation, and requires it to pass. In a random run, the
+/// episode is merely skipped with a note if it finds no suitable bits to flip.
 #[test]
 fn replicas_that_are_all_damaged_repair_each_other() {
     let report = run_scenario(
