@@ -37,9 +37,9 @@ fn copy_dir(from: &Path, to: &Path) {
         let path = entry.expect("readable").path();
         let to = to.join(path.file_name().expect("an entry has a name"));
         if path.is_dir() {
-            copy_dir(&path, &to)
+            copy_dir(&path, &to);
         } else {
-            drop(std::fs::copy(&path, &to).expect("writable"))
+            std::fs::copy(&path, &to).expect("writable");
         }
     }
 }
