@@ -823,10 +823,13 @@ export class Core {
       this.#confirmRead(conversation, now)
       if (this.#caughtUp) this.#actions.push({ type: 'fetchEntry', conversation, reason: 'joined' })
     }
-    // A channel's head means that the node has skipped edits and deletions, so history pages from
-    // before the head may be out of date. Ignore the responses to the page requests that are still
-    // in flight for these channels. The store may also discard pages that have already arrived. So
-    // allow timelines to request the same pages again.
+    // A channel's head tells the client where live delivery starts: the node skips the messages,
+    // edits and deletions up to that point. A history page that was requested earlier may lack
+    // those edits and deletions, so ignore the responses still in flight for these channels.
+    //
+    // If the head skips changes that the store has not seen, the store also discards the channel's
+    // messages (see `applyHead`). Timelines must be able to fetch both the ignored and the
+    // discarded pages again at once, so clear the request times that throttle repeated requests.
     const ids = new Set(heads.filter(isChannelHead).map((head) => head.conversation))
     for (const [tag, pending] of this.#inFlight) {
       if (pending.kind === 'page' && ids.has(pending.conversation))

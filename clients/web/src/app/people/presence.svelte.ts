@@ -15,8 +15,9 @@ export class PresenceWatcher {
   readonly #client: Client
   #presence = $state.raw<Record<string, Presence | undefined>>({})
   /**
-   * For each watched user, the function that registers the running effect as a reader of that
-   * user's presence.
+   * The watched users by id, each with a function from Svelte's `createSubscriber`. Calling it
+   * inside an effect tells Svelte that the effect uses this user's presence. Once no effect uses it
+   * any more, the user is removed from this map and is no longer watched.
    */
   // eslint-disable-next-line svelte/prefer-svelte-reactivity -- It is filled while rendering.
   readonly #trackers = new Map<string, () => void>()
