@@ -98,6 +98,7 @@
 <style>
   [role='menu'] {
     display: grid;
+    grid-template-columns: minmax(0, 1fr);
     min-width: 13rem;
     padding: 0.3rem;
     user-select: none;
@@ -106,6 +107,11 @@
     display: flex;
     justify-content: space-between;
     font-size: 1.25rem;
+  }
+  /* In a menu that scrolls, Firefox takes the scroll bar's width from the items. They must shrink. */
+  .row button {
+    flex: 0 1 auto;
+    min-width: 0;
   }
   .row:not(:last-child) {
     margin-bottom: 0.3rem;
