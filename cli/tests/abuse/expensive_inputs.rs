@@ -8,6 +8,8 @@
 //! largest page sizes, and bodies that are padded to their limit.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -174,7 +176,10 @@ fn every_route_and_frame_is_charged_for_its_most_expensive_input() {
         Box::pin(group_routes(inputs)).await;
         Box::pin(message_routes(inputs)).await;
         Box::pin(file_routes(inputs)).await;
+        Box::pin(link_preview_route(inputs)).await;
         Box::pin(client_frames(inputs)).await;
+        // This hides the group's messages from the user, so it follows the inputs that read them.
+        inputs.call_each(User, &["DELETE /v1/conversations/{conversation}/history"]).await;
         Box::pin(encryption_route(inputs)).await;
         Box::pin(backend_routes(inputs)).await;
         Box::pin(operator_routes(inputs)).await;
@@ -308,6 +313,7 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
         inputs.set("id", sent["canonicalId"].clone());
         let edit = json!({ "messageText": largest_text().replace('\u{1}', "\u{2}") });
         inputs.send(User, "PATCH /v1/messages/{id}", edit).await;
+        inputs.send_bytes(User, "PUT /v1/messages/{id}/pin", b"").await;
 
         // Create a direct conversation whose last message is large. The conversation list shows
         // that message, and the report below copies it.
@@ -323,6 +329,9 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
     inputs.send(User, "PUT /v1/messages/{id}/reaction", json!({ "reaction": "👍" })).await;
     let read = json!({ "sequence": LARGE_ITEMS });
     inputs.send(User, "PUT /v1/conversations/{conversation}/read", read).await;
+    // At this level, the badge has to look for mentions instead of only counting messages.
+    let level = json!({ "level": "mentions" });
+    inputs.send(User, "PUT /v1/conversations/{conversation}/notifications", level).await;
     let routes = [
         "GET /messages/{name}?limit=100",
         "GET /v1/conversations/{conversation}/messages?limit=100&around_id={id}",
@@ -331,7 +340,11 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
         "GET /v1/search?q=word&limit=100",
         "GET /v1/messages/{id}",
         "GET /v1/messages/{id}/replies?limit=100",
+        "GET /v1/conversations/{conversation}/pins",
+        "DELETE /v1/messages/{id}/pin",
+        "PUT /v1/conversations/{conversation}/unread",
         "GET /v1/unread",
+        "DELETE /v1/conversations/{conversation}/unread",
         "GET /v1/conversations/{conversation}",
         "DELETE /v1/messages/{id}/reactions/{user}",
         "DELETE /v1/messages/{id}/reaction",
@@ -379,6 +392,22 @@ async fn file_routes(inputs: &mut Inputs<'_>) {
     inputs.call_each(User, &routes).await;
     inputs.headers.clear();
     inputs.set("id", message);
+}
+
+/// Asks for the preview of a page that consists of short tags, and is longer than a node reads.
+async fn link_preview_route(inputs: &mut Inputs<'_>) {
+    let site = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("http://{}/", site.local_addr().expect("it is bound"));
+    std::thread::spawn(move || -> std::io::Result<()> {
+        let (mut stream, _) = site.accept()?;
+        // Skip the request, which ends with an empty line.
+        BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+        let page = format!("<title>Tags</title>{}", "<meta a=b>".repeat(200_000));
+        write!(stream, "HTTP/1.0 200 OK\r\ncontent-type: text/html\r\n\r\n{page}")
+    });
+    inputs.send(Operator, "PATCH /v1/cluster/settings", json!({ "link_previews": true })).await;
+    let preview = inputs.send(User, "POST /v1/link-previews", json!({ "url": url })).await;
+    assert_eq!(preview["title"], "Tags");
 }
 
 /// Returns the frame to send after `previous`.
