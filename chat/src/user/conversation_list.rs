@@ -216,12 +216,12 @@ pub struct ConversationListEntry {
     pub last_wake: WakeId,
     /// The devices that had not confirmed all messages and changes when the summary was made.
     pub behind: BTreeSet<DeviceId>,
-    /// The starting point of each current device that signed in before this entry last changed. The
-    /// key is the device's [`Device::list_version`].
+    /// The saved starting points of the user's devices, keyed by [`Device::list_version`]. A device
+    /// receives the messages after its starting point.
     ///
-    /// A device receives the messages after its starting point. The starting point is derived from
-    /// the summary that the entry had when the device signed in. An update of the entry may replace
-    /// that summary, so each update first saves the starting points here.
+    /// A starting point comes from the summary that this entry had when the device signed in. An
+    /// update of the entry may replace that summary, so each update first saves the starting points
+    /// here. A device that signed in after the last update is not in this map yet.
     pub device_starts: BTreeMap<ListVersion, Seq>,
     /// Messages up to this seq need no further notification on any push registration.
     pub notified: Seq,

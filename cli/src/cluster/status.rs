@@ -679,8 +679,11 @@ pub(crate) async fn list_shards(args: OperationsArgs) -> CommandResult {
     Ok(Exit::Ok)
 }
 
-/// Formats pairs of a node and its lag as `node 2: 17`, leaving out the nodes that do not lag.
-/// Returns `0` if none does, and `-` if there are no pairs.
+/// Formats how far a shard's replicas are behind, for example `node 2: 17, node 3: 4`. Each item of
+/// `lag` is a node's id and the number of log entries by which its replica is behind.
+///
+/// Nodes that are up to date are left out. Returns `0` if all nodes are up to date, and `-` if
+/// `lag` is empty.
 pub(crate) fn format_lag(lag: impl IntoIterator<Item = (u64, u64)>) -> String {
     let lag: Vec<(u64, u64)> = lag.into_iter().collect();
     let lagging = lag.iter().filter(|(_, entries)| *entries > 0);

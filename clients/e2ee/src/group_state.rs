@@ -517,8 +517,8 @@ impl MlsGroupState {
         self.queue_handshake(HandshakeKind::Create, epoch, commit)
     }
 
-    /// Retains the key packages of members' devices that are not in the group yet, without
-    /// duplicates.
+    /// Filters `packages` down to one per device that should be added: its user is a member of the
+    /// conversation, but the device is not in the MLS group yet.
     fn packages_to_add(&self, device: &LocalDevice, packages: Vec<KeyPackage>) -> Vec<KeyPackage> {
         let members = self.group.as_ref().map(OpenMlsGroup::leaves).unwrap_or_default();
         let mut present: BTreeSet<Vec<u8>> = members.into_iter().map(|(_, _, key)| key).collect();

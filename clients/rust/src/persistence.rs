@@ -176,7 +176,9 @@ impl Client {
     }
 
     /// Returns the conversations in the device's store, most recently active first. Works offline.
-    /// The last message is never an encrypted edit or reaction.
+    ///
+    /// Each conversation's `last_message` is meant for a preview. Encrypted edits and reactions are
+    /// stored as messages of their own, but are skipped when `last_message` is chosen.
     ///
     /// # Errors
     /// The same as for [`Client::pending_sends`].

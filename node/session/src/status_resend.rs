@@ -114,7 +114,11 @@ impl ConversationRead for ReadNewestConfirmed {
     }
 }
 
-/// Runs `read` for `conversations`. Also returns the slots of those that could not be read.
+/// Finds, in each of `conversations`, the user's newest message that all other members have
+/// received, and the newest that they have all read. `read` names the user and the device; see its
+/// type for the cases in which nothing is found.
+///
+/// Returns those messages, and the slots of the conversations whose shards were unavailable.
 pub(crate) async fn find_newest_confirmed(
     context: &SessionContext,
     read: &ReadNewestConfirmed,

@@ -61,8 +61,9 @@ impl Line {
 /// The information that a file contains about one group.
 #[derive(Default)]
 struct FileGroup {
-    /// The lines at which member changes may be sent, as a map from line number to line type. These
-    /// are the first line that concerns the group, and all of its `group` and `members` lines.
+    /// The type of each of the group's `group` and `members` lines, by line number. The group's
+    /// first line is included even if it is a message. Additions and removals of members are sent
+    /// to the cluster when the import reaches one of these lines.
     lines: BTreeMap<u64, LineType>,
     /// The group's members once the whole file has been applied, each with the number of the line
     /// that adds them.

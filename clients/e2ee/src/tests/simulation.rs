@@ -70,8 +70,8 @@ impl SecretStore {
         bytes
     }
 
-    /// If the keyring has a review of all conversations in progress, passes it the stored
-    /// conversations one by one, as a real client does.
+    /// Continues the keyring's review (a pass over all stored conversations), if one is due. Gives
+    /// the keyring one conversation at a time, as a real client does.
     pub(super) fn review(&self, keys: &mut Keyring) {
         while let Some(review) = keys.due_review() {
             let next = self.rows().keys().map(|(scope, _)| *scope).find(|it| *it > review.after);

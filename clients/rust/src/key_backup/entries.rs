@@ -1,5 +1,9 @@
-//! Decides, without any IO, which entries to upload to the key backup next, and how to apply a
-//! downloaded entry given the cluster's history.
+//! Decides which entries to upload to the key backup next, and what to do with downloaded ones. It
+//! makes no network requests and writes nothing itself.
+//!
+//! An entry holds the decrypted content of one message. Before a downloaded entry is restored, it
+//! is compared with that message as the cluster now stores it. If the message has been deleted or
+//! has expired, the entry is to be deleted from the backup instead.
 
 use api_types::key_backup::KeyBackupEntry;
 use api_types::scalars::Base64;

@@ -58,7 +58,11 @@ enum Cursor {
 }
 
 impl PageReader {
-    /// Creates a reader for the rows of `pass` that have changed after the checkpoint `since`.
+    /// Creates a reader for the rows of `view` that have changed after the checkpoint `since`. If
+    /// `since` is `None`, there is no earlier copy to build on, so every row counts as changed.
+    ///
+    /// A backup reads each shard twice, and `pass` says which of the two reads this is. The first
+    /// pass copies rows of every kind. The second copies only the rows of users and assets.
     pub(crate) fn new(view: Box<dyn RowReader>, pass: Pass, since: Option<CheckpointId>) -> Self {
         Self { view, pass, cursor: Cursor::Start { since }, state: ViewState::default() }
     }

@@ -39,7 +39,8 @@ struct Subscriber {
     version: u64,
     users: BTreeSet<UserId>,
     polled_at: Instant,
-    /// When to check next whether the replicas are stale.
+    /// When to check again whether this node's replicas are too stale to serve this gateway, that
+    /// is, behind the gateway's checkpoint or cut off from their Raft group.
     next_check_at: Instant,
 }
 

@@ -125,8 +125,16 @@ impl ApplyRun {
 
     /// Applies the remaining commands of `entry`.
     ///
-    /// With a `time_slice`, the run pauses once it has used up that time or has read a file. It
-    /// then also pauses before any single command that may be slow.
+    /// A `time_slice` is given on the Raft thread, which also sends heartbeats and must not be held
+    /// up. With one, the run pauses before the next command if any of these is true:
+    ///
+    /// * The commands so far have used up the time slice.
+    /// * A command has missed the caches and read a table file. Later commands will probably have
+    ///   to wait for the disk too.
+    /// * The next command may be slow by itself.
+    ///
+    /// The rest of the batch is then applied on a thread that may block. Without a `time_slice`,
+    /// the run never pauses.
     pub(super) fn apply_entry(
         &mut self,
         executor: &mut CommandExecutor,

@@ -146,8 +146,10 @@ pub struct Audience {
 }
 
 impl Audience {
-    /// Returns the cursor move `from`..`to` of `user` without the part that lies before the seq at
-    /// which the user joined. Receipts for messages before that seq do not depend on this member.
+    /// Takes a move of `user`'s delivered cursor or read cursor (how far they have received or read
+    /// the conversation) from seq `from` to seq `to`. Returns the part of that move that covers
+    /// messages sent after the user joined, because a member does not affect the delivery status of
+    /// earlier messages. If there is no such part, the two returned seqs are equal.
     pub fn clamp_to_join(&self, user: &UserId, from: Seq, to: Seq) -> (Seq, Seq) {
         let joined_at = self.members.get(user).map_or(Seq(0), |member| member.joined_at);
         (from.max(joined_at), to.max(joined_at))

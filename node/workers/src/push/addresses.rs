@@ -84,8 +84,12 @@ struct SweepPosition {
 }
 
 impl PushAddresses {
-    /// Creates the registration `push`, unless it exists. From feature level 2 on, this ends any
-    /// other registration of the same device address.
+    /// Registers `user`'s `device` to receive push notifications at `target`. `push` is the id of
+    /// the new registration; repeating a request with the same id does not create a second one.
+    ///
+    /// Once the cluster is at feature level 2 or higher, this also removes any earlier registration
+    /// of the same device address (a Web Push endpoint, or an APNs or FCM token), even if it
+    /// belongs to another user.
     ///
     /// # Errors
     /// The refusal of the user's shard. A routing error if the shard of the user, of the address or

@@ -1,19 +1,28 @@
-//! Tells the pusher about new messages in the shards that this node does not hold.
+//! Tells the pusher (the task that runs push notification jobs) about new messages in *remote*
+//! shards: those that this node does not hold.
 //!
 //! While this node leads the shards of users with push registrations, it polls a replica of each
 //! remote shard once a second. The poll names a position in the remote shard's event feed, and asks
 //! which of those users have not received the messages after that position. The feed is replicated,
-//! so a position is valid on every replica. For a channel, the answer contains only the channel and
-//! the mentioned users.
+//! so a position is valid on every replica. Each user in the answer is a *hint*: it tells the
+//! pusher to check whether that user needs a notification.
 //!
-//! A read or an expiry can make the alert on a phone out of date, but the feed records neither. So
-//! while this node watches any alert, the replica also looks through its recent events, and reports
-//! which alerts they may have made out of date (*invalidations*).
+//! For a post in a channel, the answer names only the channel and the users whom the post
+//! @-mentions. The pusher goes through the channel's members separately (see `channels.rs`).
+//!
+//! An *alert* (a notification shown on a phone) goes out of date when, for example, the user reads
+//! its message or the message expires. The feed records neither. This node keeps a list of the
+//! users whose phones show an alert or a badge, so that it can correct these (see `watches.rs`).
+//! While that list is not empty, the poll also asks the replica to look through the recent events
+//! in its memory, and to report which alerts they may have made out of date (*invalidations*).
 //!
 //! Invariant: when the position advances past a message, the pusher either gets a hint for each
-//! recipient who has not received it, or scans their slots. The scan starts after the response, so
-//! it reads state that is at least as recent. A restart, a split, a move, a trimmed feed and a new
-//! leadership all cause such a scan. A failed request changes nothing.
+//! recipient who has not received it (or for the channel), or falls back to a *scan*. A scan checks
+//! all users with push registrations in the recipients' slots (the hash buckets that assign users
+//! to shards). It starts after the poll's response, so it reads state that is at least as recent. A
+//! scan is needed when this node restarts or starts to lead more users, when a shard splits or
+//! moves, and when the feed no longer reaches back to the position. A failed poll leaves the
+//! position as it was.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

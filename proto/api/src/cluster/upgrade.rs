@@ -31,7 +31,7 @@ pub struct NodeLevels {
     pub reachable: bool,
     /// The lowest and the highest level.
     pub supported_levels: Option<[u32; 2]>,
-    /// The release that it runs; empty if unknown.
+    /// The release that the node runs. An empty string if the node responded without naming one.
     pub release: Option<String>,
 }
 

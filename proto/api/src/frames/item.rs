@@ -114,7 +114,8 @@ pub struct ConfirmItem {
     pub unreadable: UnreadableRanges,
 }
 
-/// The fields that identify a message to its sender.
+/// The fields that are copied from an invalid message into the error response, so that the client
+/// can tell which of its messages was rejected.
 const MESSAGE_ID_FIELDS: [&str; 4] = ["senderId", "receiverId", "groupId", "messageId"];
 /// The fields that identify a confirmation.
 const CONFIRM_ID_FIELDS: [&str; 3] = ["conversationId", "sequence", "change"];

@@ -133,7 +133,8 @@ pub(crate) struct GroupClient {
     node: NodeId,
     peers: PeerClient,
     destination: Destination,
-    /// The budget that is charged for applying a command in a shard.
+    /// The resource budget of the caller, such as a user, on whose behalf commands are sent. It is
+    /// charged the CPU time that the leader reports for applying each one. If `None`, nobody pays.
     budget: Option<Arc<Budget>>,
 }
 

@@ -16,7 +16,8 @@ use crate::state::load::{corrupt_row, unexpected_key};
 
 /// A page takes no more entries once its data has reached this size.
 const PAGE_BYTES: usize = 1 << 20;
-/// Rows that are read at once: 4 MiB if all entries have the maximum size.
+/// How many backup entries (one per row) a single table scan reads. An entry holds at most 256 KiB,
+/// so a scan loads at most 4 MiB of entry data into memory.
 const ROWS_PER_SCAN: usize = 16;
 
 /// Consecutive entries of a key backup, in ascending order of their ids.
