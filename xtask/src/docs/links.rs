@@ -2,15 +2,20 @@
 //! site.
 //!
 //! For example, the tour links to `chat/src/slot.rs`. That file is not a page, so it is copied into
-//! the site as `chat/src/slot.rs.txt`, which a browser shows instead of downloading it.
+//! the site as `chat/src/slot.rs.txt`, which a browser shows instead of downloading it. A link to a
+//! directory, such as that of an example, leads to a page that lists the directory's files.
 
+use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{Result, copy, files_under, follow};
+use crate::subprocess::{output, program};
 
 /// The extensions of files that a browser can show as they are, so they need no `.txt` suffix.
 const SHOWN_EXTENSIONS: [&str; 3] = ["json", "png", "svg"];
+/// The name of the page that lists a directory's files.
+const LISTING: &str = "files.html";
 /// Makes a browser read a text file as UTF-8, even if the web server names no charset.
 const BYTE_ORDER_MARK: &str = "\u{feff}";
 
@@ -45,6 +50,10 @@ fn resolve_link(repository: &Path, site: &Path, page: &Path, link: &str) -> Resu
         return if has_anchor { Ok(link.to_owned()) } else { Err("no such heading".into()) };
     }
     let source = repository.join(&target);
+    if source.is_dir() {
+        list_directory(repository, site, &target)?;
+        return Ok(format!("{file}/{LISTING}"));
+    }
     if !source.is_file() {
         return Err("it is neither a file nor a page that docs/README.md lists".into());
     }
@@ -55,6 +64,23 @@ fn resolve_link(repository: &Path, site: &Path, page: &Path, link: &str) -> Resu
     fs::create_dir_all(as_text.parent().unwrap_or(site))?;
     fs::write(as_text, BYTE_ORDER_MARK.to_owned() + &fs::read_to_string(source)?)?;
     Ok(format!("{file}.txt"))
+}
+
+/// Copies the committed files of `directory` into the site, and writes a page that links to them.
+fn list_directory(repository: &Path, site: &Path, directory: &Path) -> Result {
+    let files = output(program("git").arg("ls-files").current_dir(repository.join(directory)))?;
+    let page = directory.join(LISTING);
+    let title = directory.display();
+    let mut html = format!(
+        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>{title}</title>\
+         <meta name=\"viewport\" content=\"width=device-width\">\
+         <body style=\"font: 1rem/1.8 system-ui; margin: 2rem\"><h1>{title}</h1><ul>"
+    );
+    for file in files.lines() {
+        let link = resolve_link(repository, site, &page, file)?;
+        write!(html, "<li><a href=\"{link}\">{file}</a></li>")?;
+    }
+    Ok(fs::write(site.join(page), html + "</ul>")?)
 }
 
 /// Describes each script, style, picture or frame that a page would load from another site.
@@ -98,7 +124,8 @@ mod tests {
         let page = PathBuf::from("docs/page.html");
         fs::create_dir_all(site.join("docs")).expect("the target directory is writable");
         let html = r##"<h2 id="top"></h2> <a href="#top"> <a href="page.html#gone"> <a href="gone.html">
-            <a href="../Cargo.toml"> <a href="https://example.com/"> <img src="//example.com/a.png">"##;
+            <a href="../Cargo.toml"> <a href="../xtask">
+            <a href="https://example.com/"> <img src="//example.com/a.png">"##;
         fs::write(site.join(&page), html).expect("the directory was just created");
 
         let pages = std::slice::from_ref(&page);
@@ -106,11 +133,13 @@ mod tests {
         let foreign = third_party_resources(&site).expect("it is readable");
         let html = fs::read_to_string(site.join(&page)).expect("it is readable");
         let has_copy = site.join("Cargo.toml.txt").is_file();
+        let listing = fs::read_to_string(site.join("xtask/files.html")).expect("it was written");
         fs::remove_dir_all(&site).expect("the test created the directory");
 
         let links = Vec::from_iter(broken.iter().filter_map(|it| it.split(": ").nth(1)));
         assert_eq!(links, ["page.html#gone", "gone.html"]);
         assert_eq!(foreign, ["docs/page.html: it loads //example.com/a.png"]);
         assert!(has_copy && html.contains(r#""../Cargo.toml.txt""#), "{html}");
+        assert!(html.contains("../xtask/files.html") && listing.contains("src/main.rs.txt"));
     }
 }
