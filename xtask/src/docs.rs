@@ -68,7 +68,7 @@ fn build_book(tools: &Path, book: &Path, site: &Path) -> Result<Vec<PathBuf>> {
     // configuration file to edit, so give it an empty one.
     fs::write(book.join("book.toml"), "")?;
     subprocess::output(program(tools.join("mdbook-mermaid")).arg("install").arg(book))?;
-    for name in ["book.toml", "site.css"] {
+    for name in ["book.toml", "site.css", "site.js"] {
         copy(&root.join("docs").join(name), &book.join(name))?;
     }
     let system_path = std::env::var_os("PATH").unwrap_or_default();
@@ -87,7 +87,13 @@ fn build_rest_reference(target: &Path) -> Result {
     let root = paths::workspace_root();
     copy_directory(&root.join("clients/web/dist/rapidoc"), &target.join("rapidoc"))?;
     copy(&root.join("clients/web/dist/icon.svg"), &target.join("icon.svg"))?;
-    copy(&root.join("docs/openapi.json"), &target.join("openapi.json"))?;
+    copy(&root.join("docs/asyncapi.json"), &target.join("asyncapi.json"))?;
+    // A node serves both documents at its root, but the website has them in this directory.
+    let openapi = fs::read_to_string(root.join("docs/openapi.json"))?;
+    fs::write(
+        target.join("openapi.json"),
+        openapi.replace("](/asyncapi.json)", "](asyncapi.json)"),
+    )?;
     let page = fs::read_to_string(root.join("node/api/src/docs/docs.html"))?;
     let options = r#"<rapi-doc allow-try="false" allow-authentication="false""#;
     let page = page.replace("=\"/", "=\"").replace("src=\"", "src=\"./");
