@@ -66,6 +66,9 @@ test('the guides have every file of the examples, word for word', async () => {
   const shown = [...guides.matchAll(/`([^`\n]+)`:\n\n```\w+\n(.*?)^```$/gms)].map(
     ([, name, text]) => [name, text],
   )
+  // The Python guide's reader works in a directory of their own, so it calls the file `bot.py`.
+  const [, bot] = /`bot\.py`.*?^```python\n(.*?)^```$/ms.exec(await readGuide('python'))
+  shown.push(['python-bot/bot.py', bot])
   const actual = await Promise.all(
     FILES.map(async (name) => [
       name,
