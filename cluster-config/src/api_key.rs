@@ -23,7 +23,7 @@ pub enum ApiScope {
     Users,
     /// Act as any user on the user routes.
     Messages,
-    /// Read reports and delete messages.
+    /// Handle reports, delete any message, reaction or conversation, and set the before-send hook.
     Moderation,
     /// Read the event feed and manage webhooks.
     Events,

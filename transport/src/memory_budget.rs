@@ -104,8 +104,10 @@ impl Charge {
     }
 }
 
-/// The memory of one HTTP request or framed connection. Clones share it. The default, used by
-/// clients, has no budget and refuses nothing.
+/// Counts the memory that the server holds for one HTTP request or framed connection. Clones share
+/// the count.
+///
+/// `ClientMemory::default()` has no budget and refuses nothing. Outgoing connections use it.
 #[derive(Debug, Clone, Default)]
 pub struct ClientMemory(Option<Arc<Mutex<Charge>>>);
 

@@ -545,9 +545,9 @@ impl TrustStore {
         }
     }
 
-    /// Decrypts and merges a key backup entry about the user's identity or about a contact. The
-    /// entry was either downloaded or just uploaded. Returns false if it is damaged or of another
-    /// kind.
+    /// Decrypts a key backup entry about the user's identity or about a contact, and merges it.
+    /// Also call this after uploading an entry, to record that the backup now has it. Returns false
+    /// if the entry is damaged or of another kind.
     pub fn merge_encrypted(&mut self, key: &BackupKey, entry: &backup::Entry) -> bool {
         if let Some((owner, identity)) = backup::decrypt_identity(key, &self.user, entry) {
             self.merge_entry(&owner, &identity);

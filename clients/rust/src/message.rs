@@ -156,9 +156,9 @@ pub enum ClientEvent {
     /// **Do not treat it as the act of the user that it names.** In the history, such an edit marks
     /// its target message as from an unapproved device, and such a reaction is left out.
     UnapprovedChange(frames::Change),
-    /// A handshake, possibly this device's own, added devices to an encrypted conversation. The
-    /// application should announce them. The stored handshake [lists them](NewDevice::announced_by)
-    /// too.
+    /// A handshake (a message that changes the MLS keys) added devices to an encrypted
+    /// conversation. This device may have sent it. The application should tell the user about the
+    /// new devices. [`NewDevice::announced_by`] returns the same list from the stored message.
     NewDevices {
         /// The conversation that the devices can now read.
         conversation: ConversationId,

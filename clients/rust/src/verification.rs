@@ -200,8 +200,9 @@ impl Client {
         to: &Recipient,
         member: &UserId,
     ) -> Result<Verification, RequestError> {
-        // As a side effect, `is_encrypted` starts a lookup of the conversation's devices that are
-        // not known to be approved.
+        // Call `is_encrypted` only for its side effect: it schedules a check of the conversation's
+        // devices. If a device seems to lack approval, its user's key packages are then looked up
+        // in the background.
         self.is_encrypted(to).await?;
         let conversation = to.conversation(&self.user);
         let member = member.clone();

@@ -10,7 +10,10 @@ export interface Problem {
   retryAfter: number
   /** The request may have taken effect. */
   unknown: boolean
-  /** A limit or an expected number, depending on the code. */
+  /**
+   * A number whose meaning depends on `code`, such as the size limit for `too_large` or the next
+   * order number for `out_of_order`. It is 0 if the problem has none.
+   */
   expected: number
   status?: number | undefined
   field?: string | undefined

@@ -97,6 +97,9 @@ export interface Signer {
  *
  * Unreadable: `before` (sent before this device had keys), `gone` (keys no longer available),
  * `forged` (failed authentication), `clear` (plaintext in an encrypted conversation).
+ *
+ * Messages are only decrypted on delivery. One that was fetched from the history and has not been
+ * delivered yet is therefore `before` too, and may still become `opened`.
  */
 export type EncryptionStatus =
   'opened' | 'beginning' | 'keys' | 'before' | 'gone' | 'forged' | 'clear' | 'invalid'

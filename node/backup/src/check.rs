@@ -41,8 +41,8 @@ pub struct CheckReport {
     pub users: u64,
     /// Number of assets.
     pub assets: u64,
-    /// Number of user rows that were ahead of the conversations they refer to and were reconciled
-    /// with them.
+    /// Number of user rows to correct because they may be newer than the conversations that they
+    /// refer to. A restore writes the corrections; a check only counts them.
     pub reconciled: u64,
     /// Descriptions of the first 50 problems. Empty if the state is consistent.
     pub problems: Vec<String>,

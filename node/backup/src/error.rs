@@ -10,7 +10,7 @@ use store::StoreError;
 /// An error from taking, reading or restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A shard was split while it was being read.
+    /// The shard layout changed during the backup, for example because a shard was split.
     #[error("the shard layout changed during the backup: retry when no shard is being split")]
     LayoutChanged,
     /// The cluster or the object store is temporarily unavailable.

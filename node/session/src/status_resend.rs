@@ -35,8 +35,9 @@ const LOOKBACK_MAX: u64 = 1024;
 /// The user's newest delivered and newest read message, by conversation.
 pub(crate) type NewestConfirmed = BTreeMap<ConversationId, SeqRanges>;
 
-/// Reads which messages other members received or read between the applied log indexes `since` and
-/// `until`. Also reports whether the shard has a complete record of that period.
+/// A query for the messages that members other than `user` received or read during a period.
+/// `since` and `until` give the period, as an applied log index for each shard. The answer also
+/// says whether the shard has a complete record of that period.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadMissedStatus {
     pub(crate) user: UserId,

@@ -194,7 +194,7 @@ codes! {
     Unavailable = "unavailable", 503, true, "Temporarily unavailable";
     /// The request may or may not have taken effect. Retrying with the same ids is safe.
     UnknownOutcome = "unknown_outcome", 504, true, "The outcome is unknown";
-    /// A bug in the server.
+    /// An unexpected failure in the server, such as a failed disk read or a bug.
     Internal = "internal", 500, false, "Internal error";
 }
 

@@ -74,8 +74,8 @@ pub(crate) fn recover(
     reader.verify_complete(writer.oldest_segment)?;
     report_cut(&reader, &writer, &suspects)?;
     resync_tail(&*disk, config, &reader, &writer)?;
-    // Keep at most one segment after the active one. The writer continues in the very next segment,
-    // so any later one would be skipped.
+    // Up to two empty segments may follow the active one. Delete the second. Otherwise it would
+    // become `files.prepared` below, and the writer would skip the first.
     for number in files.by_number.split_off(&(writer.active.number + 2)).into_keys() {
         let name = segment_name(number);
         disk.remove(&name).map_err(|error| StoreError::io_during("remove", &name, &error))?;

@@ -58,7 +58,10 @@ export async function* convertWorkspace({ source, mapping, uploader, report }) {
   for (const path of source.unusedPaths()) report.lost('other files of the export', 1, path)
 }
 
-/** Returns the group's id for each id of Slack; null for a conversation that is left out. */
+/**
+ * Maps the id of each Slack conversation to the id of its Synod group, or to null if the
+ * conversation is left out.
+ */
 function assignGroupIds(conversations, mapping) {
   const groupIds = new Map()
   const taken = new Set()

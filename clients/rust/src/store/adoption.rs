@@ -21,12 +21,13 @@ use crate::Cursors;
 const DEVICE_SECRET: &[u8] = b"synod/device";
 
 impl StoredState {
-    /// Returns the records that convert this state, which belongs to the device `previous`, for a
-    /// new device of the same user. [`Store::load`](super::Store::load) applies them.
+    /// Returns the records that hand this state over from the device `previous` to a new device of
+    /// the same user. [`Store::load`](super::Store::load) applies them.
     ///
     /// An outbox message that `previous` may have sent is marked as refused with `unknown_outcome`.
     /// The cluster recognises retries only from the same device, so if the new device sent the
-    /// message again, it could be stored twice.
+    /// message again, it could be stored twice. Edits and reactions are safe to repeat, so they
+    /// stay in the outbox.
     pub fn adoption_records(&self, previous: DeviceId) -> Vec<Record> {
         // Reset the backup marks, because the new device may have to use another key backup.
         let mut records = vec![Record::ResumeToken(String::new()), Record::KeyBackupReset];

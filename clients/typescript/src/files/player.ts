@@ -153,8 +153,9 @@ async function untilInterrupted(
   source: MediaUrl,
   signal: AbortSignal,
 ): Promise<PlaybackState> {
-  // Track whether the element is playing from its events. Chromium sets `paused` before it reports
-  // an error, but fires the `pause` event only after the error.
+  // Use the `play` and `pause` events to track whether the element is playing. After an error,
+  // `element.paused` cannot tell whether it was: Chromium sets it to true before the `error` event,
+  // but fires `pause` only afterwards.
   let isPlaying = !element.paused
   const isStarved = () =>
     element.seeking || (isPlaying && element.readyState < element.HAVE_FUTURE_DATA)

@@ -21,6 +21,7 @@ export interface ReadMarker {
   checkActive(): void
   /**
    * Called when the cluster has stored that these conversations are read up to their `last` seq.
+   * They may include conversations that are gone, or that the user has left.
    */
   onConfirmed(entries: Conversation[]): Promise<void>
   /**

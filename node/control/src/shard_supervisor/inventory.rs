@@ -197,8 +197,8 @@ impl Inventory {
         self.active.values().chain(stored).cloned().collect()
     }
 
-    /// Returns the current slots of the shards that have no replica here, including those of
-    /// unfinished splits.
+    /// Returns each shard that has no replica on this node, with its current slots. A shard that is
+    /// still being split off counts too.
     fn absent_shards(&self, config: &ClusterConfig) -> BTreeMap<GroupId, Range<u16>> {
         let mut shards = BTreeMap::new();
         for (group, shard) in &config.shards {

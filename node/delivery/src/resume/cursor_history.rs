@@ -104,7 +104,8 @@ impl CursorHistory {
     }
 
     /// Returns the seq ranges that users other than `user` received or read after log index
-    /// `after`, up to and including `up_to`.
+    /// `after`, up to and including `up_to`. The result may cover more than that, because one entry
+    /// of the history can combine several receipts.
     pub(super) fn between(&self, after: u64, up_to: u64, user: &UserId) -> SeqRanges {
         let user = Some(hash_user(user));
         let is_relevant = |entry: &&HistoryEntry| {

@@ -315,8 +315,9 @@ impl Driver {
         applied
     }
 
-    /// Sets the log indexes from which a JSON client must be sent status updates: those in its
-    /// resume token, or the current ones if it has no token.
+    /// Turns on updates of delivery and read status for a JSON client. In each shard, they start
+    /// after the log index in the client's resume token, or after the current index if it has no
+    /// token.
     pub(super) fn init_status_tracking(&mut self) {
         if !self.binary {
             self.session.enable_inline_status();

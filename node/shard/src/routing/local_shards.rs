@@ -211,8 +211,10 @@ impl State {
         self.placed.get(&shard.group()) == Some(&true) && shard.applied_index() > 0
     }
 
-    /// Returns the served replica that has `slot`. While a split is being published, two replicas
-    /// may have the slot at the same time.
+    /// Returns this node's replica that has `slot`, or `None` if there is none or it is not served.
+    ///
+    /// During a split, both the parent and the new shard may have the slot. The replica of `owner`
+    /// is chosen if it has the slot, and otherwise the newest one that does.
     fn served(&self, slot: u16, owner: GroupId) -> Option<&LocalShard> {
         let has_slot = |shard: &&LocalShard| shard.0.slots.contains(&slot);
         let shard = self.replicas.get(&owner).filter(has_slot);
