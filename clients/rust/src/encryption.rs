@@ -8,6 +8,7 @@ use api_types::messages::Message;
 use chat::limits::ENCRYPTED_MEMBERS_MAX;
 use chat::{ConversationId, GroupId, UserId};
 use e2ee::Keyring;
+use proto::ProblemCode;
 use proto::frame::SendTarget;
 use tokio::sync::oneshot;
 
@@ -15,7 +16,7 @@ use crate::client::Client;
 use crate::rest::encode_segment;
 use crate::store::Record;
 use crate::task::{Command, KeysAccess, KeysCommand};
-use crate::{ClientEvent, EncryptError, Recipient, RequestError, RestError};
+use crate::{ClientEvent, EncryptError, Recipient, RequestError};
 
 impl Client {
     /// Returns whether the conversation is end-to-end encrypted, or `None` if this device does not
@@ -54,8 +55,7 @@ impl Client {
             match self.fetch_json::<KeyPackageList>(&path).await {
                 Ok(response) if response.key_packages.is_empty() => {}
                 Ok(_) => return Ok(()),
-                // The user does not exist.
-                Err(RestError::Refused { .. }) => {}
+                Err(error) if error.code() == Some(ProblemCode::NoSuchUser) => {}
                 Err(_) => return Err(EncryptError::Unreachable),
             }
         }
@@ -65,8 +65,10 @@ impl Client {
     /// Returns the other members of a group, after checking that this user may encrypt it and that
     /// it is not too large.
     async fn encryptable_members(&self, group: &GroupId) -> Result<Vec<String>, EncryptError> {
-        let response = self.group(group).await.map_err(|error| match error {
-            RestError::Refused { .. } => EncryptError::NotAllowed,
+        let response = self.group(group).await.map_err(|error| match error.code() {
+            Some(ProblemCode::NoSuchConversation | ProblemCode::NotAMember) => {
+                EncryptError::NotAllowed
+            }
             _ => EncryptError::Unreachable,
         })?;
         if response.kind == GroupKind::Channel {

@@ -132,8 +132,11 @@ pub enum EncryptError {
     /// The conversation is a channel, whose messages are never encrypted.
     #[error("a channel cannot be encrypted")]
     Channel,
-    /// No node could be reached to check the preconditions. Nothing was changed.
-    #[error("no node could be reached, so nothing was changed")]
+    /// The preconditions could not be checked, because no node could be reached, a node failed or
+    /// the session has ended. Nothing was changed.
+    #[error(
+        "the cluster could not be asked, so nothing was changed: check your connection and login"
+    )]
     Unreachable,
     /// The keys were not established within the send timeout. The client keeps trying.
     #[error("not encrypted yet: the client keeps trying in the background")]

@@ -357,6 +357,24 @@ async fn channel_member_pages_back_and_cannot_post_and_nobody_can_encrypt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_check_does_not_claim_that_encryption_is_impossible() {
+    let cluster = Cluster::builder().nodes(1).start().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let anna = cluster.create_user(1, "check-anna").await;
+    let client = E2eeDevice::open(&cluster, 0, &anna, &dir.path().join("anna.db")).client;
+    let user = Recipient::User(user_id("nobody"));
+    let group = Recipient::Group(GroupId::parse("nowhere").expect("valid"));
+    let check = async |to| with_timeout(client.check_can_encrypt(to)).await;
+    assert_eq!(check(&user).await, Err(EncryptError::NoRecipients));
+    assert_eq!(check(&group).await, Err(EncryptError::NotAllowed));
+
+    // The cluster now refuses every request, which says nothing about the user or the group.
+    client.logout().await.expect("signed out");
+    assert_eq!(check(&user).await, Err(EncryptError::Unreachable));
+    assert_eq!(check(&group).await, Err(EncryptError::Unreachable));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_device_joins_an_unlisted_conversation_and_reads_the_next_message() {
     let cluster = Cluster::builder().nodes(1).start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
