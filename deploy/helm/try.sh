@@ -189,8 +189,10 @@ user() {
 trust() { on synod cert ca | user 'cat >/tmp/ca.pem'; }
 
 # Checks that every sent message is stored once and in order, also when reading from a single node.
+# It compares inside the pod, because on a busy machine `kubectl exec` can drop a part of a long output without an error.
 check_history() {
-    user 'synod history ben --limit 10000 $AT' | awk '{print $NF}' | diff - <(seq "$(user 'cat /tmp/sent')")
+    user 'seq "$(cat /tmp/sent)" >/tmp/expected
+        synod history ben --limit 10000 $AT | sed "s/.* //" | diff - /tmp/expected'
 }
 
 install_chart() {
