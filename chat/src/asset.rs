@@ -178,7 +178,8 @@ pub enum AssetCommand {
         /// The new holder.
         holder: Holder,
     },
-    /// Adds a report to [`Asset::holds`], or removes it.
+    /// Adds or removes a report's hold on the asset (see [`Asset::holds`]). An asset is not deleted
+    /// while it has a hold.
     SetHold {
         /// The report's number.
         report: u64,

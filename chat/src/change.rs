@@ -144,7 +144,7 @@ impl ChangeKind {
 pub struct MessagePatch {
     /// The current text, if an edit has replaced it and the message is not deleted.
     pub text: Option<String>,
-    /// The other fields that edits have replaced.
+    /// The fields other than the text that edits have replaced: the custom data and the mentions.
     pub metadata: MetadataEdit,
     /// The change numbers of its edits, ascending.
     pub edits: Vec<ChangeNumber>,

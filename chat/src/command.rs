@@ -42,8 +42,9 @@ pub enum Command {
         custom: Option<CustomData>,
         /// Who may post, if the group is a channel. `None` for other groups.
         channel: Option<Posting>,
-        /// Who chose the group's id. This is set only for groups in which the origin of the id
-        /// decides whether history may be imported. The shard stores the value.
+        /// Whether a user or an import chose the group's id. The shard stores this value, which
+        /// decides whether history may be imported into the group. It is `None` for other groups,
+        /// such as those with a generated id.
         origin: Option<crate::GroupOrigin>,
         /// Its permissions, tags and avatar.
         settings: GroupSettings,
@@ -99,7 +100,7 @@ pub enum Command {
         /// The requesting user.
         by: UserId,
     },
-    /// Blocks or unblocks the other user of a direct conversation, which need not exist.
+    /// Blocks or unblocks the other user of a direct conversation. The conversation need not exist.
     SetBlock {
         /// The requesting user.
         by: UserId,
@@ -120,12 +121,13 @@ pub enum Command {
         sent_at: Timestamp,
         /// Selects the behavior of version 0.1, and is set in log entries written by that version.
         ///
-        /// If set, an import into a channel keeps the sender's rows in the channel's in-memory
-        /// state, as is otherwise done only for owners and admins, instead of in a separate
-        /// [`ChannelAuthor`] row. A sender whose author row already records a post stays there.
+        /// Normally, only the rows of owners and admins are part of a channel's in-memory state,
+        /// and any other sender gets a separate [`ChannelAuthor`] row. If this flag is set, an
+        /// import into a channel keeps the sender's rows in the in-memory state too. The exception
+        /// is a sender whose author row already records a post: that sender keeps the author row.
         keeps_sender_loaded: bool,
     },
-    /// Adds a reaction from another system to the last message, which must be an imported one.
+    /// Adds an imported reaction to the conversation's last message, which must itself be imported.
     ImportReaction {
         /// Who reacted. They need not be a member.
         user: UserId,
@@ -192,7 +194,7 @@ pub enum Command {
         /// The last seq to expire. It may be at most [`EXPIRE_MAX`](crate::limits::EXPIRE_MAX)
         /// higher than the last seq that has already expired.
         up_to: Seq,
-        /// The period for all conversations, from the cluster settings.
+        /// The retention period that the cluster settings define for all conversations.
         cluster_retention: Option<Retention>,
     },
     /// Advances a device's cursor in the change log.
@@ -290,7 +292,8 @@ pub struct SendMessage {
     pub message_id: MessageId,
     /// The content.
     pub body: Body,
-    /// A lower bound on the grant epochs of the asset grants that the message relies on.
+    /// The message may rely on grants, which give the conversation access to the attached assets.
+    /// Each of those grants has at least this grant epoch.
     pub grant_epoch: GrantEpoch,
 }
 
@@ -306,7 +309,7 @@ pub struct PrefetchedRows {
     pub grant_epoch: GrantEpoch,
     /// For every command: the blocks between the two users of a direct conversation.
     pub blocks: Blocks,
-    /// The stored departures of [`Command::departures_to_prefetch`].
+    /// The stored departure records of the users that [`Command::departures_to_prefetch`] returns.
     pub departures: BTreeMap<UserId, Departure>,
     /// The revoked invitations of [`Command::inviter`].
     pub revoked_invitations: BTreeSet<InvitationId>,
@@ -324,16 +327,16 @@ pub struct PrefetchedRows {
     pub target_header: Option<MessageHeader>,
     /// The summary of the target's patch.
     pub target_summary: Option<PatchSummary>,
-    /// The target's patch, which may lack the edited text and metadata. If this is set,
-    /// `target_summary` is not needed.
+    /// The patch of the target message, possibly without the edited text and metadata. If this is
+    /// set, `target_summary` is not needed.
     pub target_patch: Option<MessagePatch>,
     /// For an expiry: all messages to expire, in ascending order.
     pub expiring: Vec<MessageWithPatch>,
     /// The stored rows of
     /// [`channel_members_to_prefetch`](crate::Conversation::channel_members_to_prefetch).
     pub channel_members: BTreeMap<UserId, ChannelMember>,
-    /// The stored rows of
-    /// [`channel_authors_to_prefetch`](crate::Conversation::channel_authors_to_prefetch).
+    /// The stored author rows of the users that
+    /// [`channel_authors_to_prefetch`](crate::Conversation::channel_authors_to_prefetch) returns.
     pub channel_authors: BTreeMap<UserId, ChannelAuthor>,
 }
 

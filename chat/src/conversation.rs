@@ -75,8 +75,8 @@ pub struct Conversation {
     pub sender_states: BTreeMap<DeviceId, SenderState>,
     /// The delivery and read progress of each device.
     pub cursors: BTreeMap<DeviceId, Cursor>,
-    /// For each user, the state kept from devices whose sessions have ended, and the messages that
-    /// the user could not decrypt.
+    /// For each user: the state that remains from their devices whose sessions have ended, and
+    /// which messages the user could not decrypt.
     pub member_histories: BTreeMap<UserId, MemberHistory>,
     /// The bytes that each user stores here, including former members.
     pub usage: BTreeMap<UserId, Usage>,
@@ -314,7 +314,7 @@ impl Member {
 pub struct SenderState {
     /// The device's user.
     pub user: UserId,
-    /// The order of its last accepted message, from 1.
+    /// The order number of the device's last accepted message. Order numbers start at 1.
     pub last_order: OrderNumber,
     /// The fingerprint of that message.
     pub last_message: Fingerprint,
@@ -406,8 +406,8 @@ impl Conversation {
         self.members.get(user).map(|member| self.head.visible_from(member))
     }
 
-    /// Returns the other user of a direct conversation, which is `user` in a conversation with
-    /// oneself. Returns `None` for groups and non-members.
+    /// Returns the user with whom `user` has this direct conversation. In a conversation with
+    /// oneself, that is `user` itself. Returns `None` for a group, or if `user` is not a member.
     pub fn peer_of(&self, user: &UserId) -> Option<&UserId> {
         match &self.head.kind {
             ConversationKind::Direct { low, high } if user == low => Some(high),
@@ -474,7 +474,8 @@ impl Conversation {
         self.members_at_or_past(seq, |progress| progress.delivered)
     }
 
-    /// Returns the members who have publicly read message `seq`, sorted by id.
+    /// Returns the members who have read message `seq`, sorted by id. Hidden reads do not count,
+    /// and neither do members who could not decrypt the message.
     pub fn read_by(&self, seq: Seq) -> Vec<&UserId> {
         let mut readers = self.members_at_or_past(seq, |progress| progress.public_read);
         let watermarks = self.watermarks();
@@ -790,7 +791,8 @@ fn assert_transition(
     }
 }
 
-/// Asserts that change numbers have no gaps and that only changes consume them.
+/// Asserts that change numbers have no gaps, and that a command advances the change number only if
+/// it writes a change.
 fn assert_change(before: &HeadBefore, after: &ConversationHead, applied: &ApplyResult) {
     assert!(before.last_change_at <= after.last_change_at, "time is monotonic");
     let Some(writes) = &applied.writes.change else {

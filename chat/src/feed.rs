@@ -120,7 +120,7 @@ pub enum EventSubject {
 }
 
 impl EventSubject {
-    /// Returns the slot that stores the subject.
+    /// Returns the slot in which the event's subject is stored.
     pub fn slot(&self) -> u16 {
         match self {
             Self::Message(message) | Self::Reaction(message, _) => message.conversation.slot(),

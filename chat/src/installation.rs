@@ -81,7 +81,7 @@ impl fmt::Debug for InstallationId {
 mod tests {
     use super::*;
 
-    /// The TypeScript SDK tests the same value.
+    /// The TypeScript SDK has a test that expects the same device id.
     #[test]
     fn device_id_is_the_documented_hash() {
         let device = |user, id| {

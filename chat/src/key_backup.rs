@@ -115,21 +115,21 @@ impl KeyBackupState {
 pub enum KeyBackupCommand {
     /// Creates an empty backup, unless the user's current backup already has the key `key_id`.
     Create {
-        /// The key of the new backup.
+        /// The id of the key that encrypts the new backup.
         key_id: BackupKeyId,
-        /// The key of the current backup, which the new one replaces and deletes. Required if the
-        /// user already has a backup.
+        /// The key id of the current backup, which the new one replaces and deletes. Required if
+        /// the user already has a backup.
         replaces: Option<BackupKeyId>,
     },
     /// Deletes the current backup if it has this key.
     Delete {
-        /// The key of the backup to delete.
+        /// The id of the key of the backup to delete.
         key_id: BackupKeyId,
     },
     /// Stores and deletes entries of the current backup. Either all of these writes are applied, or
     /// none.
     Update {
-        /// The key of the current backup.
+        /// The id of the current backup's key.
         key_id: BackupKeyId,
         /// The new data of each entry; `None` deletes it.
         entries: BTreeMap<BackupEntryId, Option<Vec<u8>>>,

@@ -48,8 +48,11 @@ pub const BACKUP_BATCH_BYTES_MAX: usize = 256 * 1024;
 /// members.
 pub const MEMBERS_MAX: usize = 1024;
 
-/// Maximum number of ordinary members that a channel admits. It can also have up to [`MEMBERS_MAX`]
-/// owners and admins. Bounds the list updates and notifications that one channel causes.
+/// Maximum number of ordinary members in a channel. A channel can also have up to [`MEMBERS_MAX`]
+/// owners and admins.
+///
+/// The limit bounds the number of conversation list updates and notifications that one channel
+/// causes.
 pub const CHANNEL_MEMBERS_MAX: usize = 100_000;
 
 /// Maximum number of users that one command adds to a channel, or purges from a deleted one. Each
@@ -63,8 +66,8 @@ pub const DEVICES_MAX: usize = 10;
 /// A connected device's stored last-seen time is at most this many milliseconds old.
 pub const LAST_SEEN_AGE_MAX_MS: u64 = 10 * 60 * 1000;
 
-/// Maximum number of addresses that a user has signed in from and that are remembered. It is higher
-/// than the number of devices that a user can have.
+/// Maximum number of sign-in addresses that are remembered for a user. It is higher than the number
+/// of devices that a user can have.
 pub const KNOWN_ADDRESSES_MAX: usize = 16;
 
 /// Maximum length of a user or group id: that of an OpenID Connect subject (Core 1.0, section 2).
@@ -142,11 +145,11 @@ pub const PASSWORD_HASH_BYTES_MAX: usize = 512;
 /// The highest unread count of one conversation.
 pub const UNREAD_MAX: u64 = 1000;
 
-/// Maximum number of conversations for which a sign-in command lists the seq at which the new
-/// device starts.
+/// Maximum number of conversations in a sign-in command. For each of them, the command gives the
+/// seq at which the new device starts.
 ///
-/// In version 0.1, the command listed all of the user's conversations, and that list had at most
-/// this many entries.
+/// In version 0.1, the command listed all of the user's conversations. This value is the most
+/// conversations that a user's list could hold in that version.
 pub const START_SEQS_MAX: usize = 11_000;
 
 /// The period over which the limits on unsolicited conversations are counted: one day, in
@@ -159,8 +162,8 @@ pub const UNSOLICITED_PERIOD_MS: u64 = 24 * 60 * 60 * 1000;
 /// many.
 pub const UNSOLICITED_GROUPS_MAX: u64 = 2_500;
 
-/// The maximum number of groups, out of [`UNSOLICITED_GROUPS_MAX`], that a single other user can
-/// add the user to.
+/// Maximum number of groups that any one other user can add a user to within
+/// `UNSOLICITED_PERIOD_MS`. These groups also count towards [`UNSOLICITED_GROUPS_MAX`].
 pub const UNSOLICITED_GROUPS_PER_ADDER_MAX: u64 = 1_000;
 
 /// Maximum number of channels in a user's conversation list that were added by any one other user.

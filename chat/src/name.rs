@@ -27,8 +27,12 @@ pub struct NameClaim {
     pub at: Timestamp,
 }
 
-/// Who chose a group's id. It is not recorded for a generated id, for a group that the backend
-/// created outside an import, or below feature level 2.
+/// Who chose a group's id.
+///
+/// No origin is recorded in these cases:
+/// - The id was generated.
+/// - The backend created the group, other than by an import.
+/// - The group was created below feature level 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupOrigin {
     /// A user chose the id. History must not be imported into such a group, because the history may
@@ -39,7 +43,8 @@ pub enum GroupOrigin {
 }
 
 impl UserId {
-    /// Returns the lowercase form, which is the key of the name's claim. Ids are ASCII.
+    /// Returns the id in lowercase. This form is the key under which the name's `NameClaim` is
+    /// stored. Ids are ASCII, so only ASCII letters need converting.
     #[must_use]
     pub fn to_lowercase(&self) -> Self {
         Self::parse(&self.as_str().to_ascii_lowercase()).expect("lowercase letters are valid")

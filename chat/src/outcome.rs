@@ -38,7 +38,8 @@ pub struct CommitInfo {
     pub delivered: Seq,
     /// Like `delivered`, for the read cursor.
     pub read: Seq,
-    /// For a change: its number. For a confirmation of changes: the device's change cursor.
+    /// If the command changed a message, the number of that change. If the command confirmed
+    /// changes, the device's change cursor.
     pub change: ChangeNumber,
 }
 
@@ -65,7 +66,8 @@ macro_rules! refusals {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Refusal {
             $($(#[$doc])* $name $({
-                /// The limit, or the expected or last value.
+                /// The number that goes with the refusal, such as the limit that was exceeded, the
+                /// expected order number or the last seq.
                 $field: $type,
             })?,)+
         }
@@ -96,8 +98,8 @@ macro_rules! refusals {
                 }
             }
 
-            /// Returns one refusal of each kind, with 7 as the number where there is one. For
-            /// tables and tests that must be exhaustive.
+            /// Returns one refusal of each kind, for tables and tests that must be exhaustive. If a
+            /// refusal has a numeric field, the field is set to 7.
             pub fn each() -> Vec<Self> {
                 vec![$(Self::$name $({ $field: RefusalNumber::from_number(7) })?,)+]
             }
@@ -113,8 +115,9 @@ refusals! {
     /// The message's order number skips one or more numbers. The next order number for this device
     /// in this conversation is `expected`.
     OutOfOrder { expected: OrderNumber } = "out_of_order",
-    /// The predecessor that the send names is not the device's last message in this conversation.
-    /// `last` is the [`Fingerprint`](crate::Fingerprint) of the actual last message.
+    /// A send names the device's previous message in this conversation, but that is not the last
+    /// message that the device has sent here. `last` is the [`Fingerprint`](crate::Fingerprint) of
+    /// the actual last message.
     WrongPredecessor { last: u64 } = "wrong_predecessor",
     /// The position in the command is beyond the last existing position, which is `last`.
     BeyondEnd { last: Seq } = "beyond_end",
@@ -203,7 +206,7 @@ refusals! {
     /// Too many invitations are revoked. For each inviter and group, at most `limit` invitations
     /// can be revoked but not yet expired.
     TooManyRevocations { limit: u64 } = "too_many_revocations",
-    /// A user blocks at most `limit` others.
+    /// The user has already blocked the maximum number of users, which is `limit`.
     TooManyBlocks { limit: u64 } = "too_many_blocks",
     /// A user has at most `limit` open reports.
     TooManyReports { limit: u64 } = "too_many_reports",

@@ -131,7 +131,7 @@ impl PushAddress {
 pub struct PushClaim {
     /// The user who registered the address.
     pub user: UserId,
-    /// Their registration, which may have ended since.
+    /// The id of that user's push registration. The registration may have ended since.
     pub push: PushId,
     /// When they registered it.
     pub at: Timestamp,
@@ -283,8 +283,10 @@ pub enum PushCommand {
         /// The value that the registration's `done` had when the first of these notifications was
         /// sent.
         after: u64,
-        /// The new value of the registration's `done`. It equals `after` if no new notification was
-        /// sent, and only the alerts or badge on the phone were corrected.
+        /// The new value of the registration's `done`.
+        ///
+        /// It equals `after` if no new notification was sent. That happens when the server has only
+        /// corrected the alerts or the badge that the phone shows.
         up_to: u64,
         /// Replaces the registration's `display`. Needs feature level 2.
         display: Option<PushDisplay>,

@@ -54,7 +54,7 @@ pub struct ReportContext {
     pub files: Vec<Attachment>,
     /// The application's data, including edits.
     pub custom: Option<CustomData>,
-    /// The mentioned users, including edits.
+    /// The mentioned users, with any edits of the message applied.
     pub mentions: BTreeSet<UserId>,
     /// The preview of a link.
     #[serde(default)]

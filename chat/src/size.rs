@@ -226,7 +226,7 @@ fn check_members(count: usize, limit: usize) -> Result<(), Refusal> {
     check(count, limit).map_err(|limit| Refusal::TooManyMembers { limit })
 }
 
-/// Fails with `limit` if `amount` exceeds it.
+/// Returns `Err(limit)` if `amount` exceeds `limit`.
 fn check(amount: usize, limit: usize) -> Result<(), u64> {
     if amount <= limit { Ok(()) } else { Err(limit as u64) }
 }

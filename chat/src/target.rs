@@ -57,16 +57,18 @@ impl From<&MessagePatch> for PatchSummary {
     }
 }
 
-/// Names the field of [`PrefetchedRows`] that a change needs next.
+/// The part of a change's target message that must be fetched next, before the change can be
+/// applied. Each variant names a field of [`PrefetchedRows`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetPart {
     /// [`PrefetchedRows::target_header`].
     Header,
     /// [`PrefetchedRows::target_summary`].
     Summary,
-    /// [`PrefetchedRows::target_patch`], for a reaction that will be accepted.
+    /// [`PrefetchedRows::target_patch`]. It is needed for a reaction that will be accepted.
     Patch,
-    /// [`PrefetchedRows::target`], for an edit or a deletion that will be accepted.
+    /// [`PrefetchedRows::target`], which is the whole message. It is needed for an edit or a
+    /// deletion that will be accepted.
     Whole,
 }
 
@@ -81,7 +83,8 @@ impl PrefetchedRows {
         derived.or_else(|| self.target_summary.clone()).ok_or(TargetPart::Summary)
     }
 
-    /// Returns the target's patch, from whichever field has it.
+    /// Returns the patch of the target message. It is taken from `target` if the whole message was
+    /// prefetched, and otherwise from `target_patch`.
     pub fn patch(&self) -> Option<&MessagePatch> {
         self.target.as_ref().map(|target| &target.patch).or(self.target_patch.as_ref())
     }

@@ -31,7 +31,7 @@ const _: () =
 /// A user's unread messages in one conversation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unread {
-    /// At most [`UNREAD_MAX`](crate::limits::UNREAD_MAX).
+    /// The number of unread messages, at most [`UNREAD_MAX`](crate::limits::UNREAD_MAX).
     pub count: u64,
     /// Whether counting stopped at a limit. If so, there may be more unread messages than `count`.
     pub is_capped: bool,

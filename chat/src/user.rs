@@ -140,7 +140,8 @@ pub struct User {
     pub devices: BTreeMap<DeviceId, Device>,
     /// The version and the totals of the user's conversation list.
     pub list: ListHead,
-    /// The entries of that list that were [prefetched](UserCommand::list_entries_to_prefetch).
+    /// The entries of the user's conversation list that were
+    /// [prefetched](UserCommand::list_entries_to_prefetch).
     pub conversations: BTreeMap<ConversationId, ConversationListEntry>,
     /// The user's block list. It has the users who are blocked, and also keeps entries for some
     /// users whose block was lifted.
@@ -277,7 +278,8 @@ pub enum UserCommand {
         /// Whether the account is suspended afterwards.
         suspended: bool,
     },
-    /// Applies the `name` claim of an issuer's token; see [`IssuerName::is_news`].
+    /// Updates the account's display name from the `name` claim in an external issuer's token.
+    /// [`IssuerName::is_news`] explains when the name changes.
     SetIssuerName(IssuerName),
     /// Records that a client presented an issuer's token that does not state when it was issued.
     /// Needs feature level 3.
@@ -309,7 +311,7 @@ pub enum UserCommand {
         device: DeviceId,
         /// The digest of the presented token.
         old: Digest,
-        /// The digest of the token that replaces it.
+        /// The digest of the token that replaces the presented one.
         new: Digest,
     },
     /// Ends a device's session.
@@ -349,7 +351,7 @@ pub enum UserCommand {
     UpdateSummary {
         /// The conversation.
         conversation: ConversationId,
-        /// Its state, as it concerns this user.
+        /// The conversation's current state, as it concerns this user.
         update: SummaryUpdate,
     },
     /// Marks a list entry's summary as outdated, because the conversation has changed. The entry
@@ -357,8 +359,8 @@ pub enum UserCommand {
     WakeEntry {
         /// The conversation.
         conversation: ConversationId,
-        /// Identifies the conversation's change that caused this command, so that repeating the
-        /// command has no effect.
+        /// Identifies the change of the conversation that caused this command. With this id, a
+        /// repeated command is recognized and has no effect.
         wake: WakeId,
     },
     /// Discards the summary in a conversation list entry, and the entry's record of when the user
@@ -374,9 +376,11 @@ pub enum UserCommand {
     RemoveFromList {
         /// The conversation to remove.
         conversation: ConversationId,
-        /// A change number of the conversation at which the user was known not to be a member. If a
-        /// later change added the user again, the list entry is kept. 0 removes the entry
-        /// unconditionally.
+        /// A change number of the conversation as of which the user is known not to have been a
+        /// member.
+        ///
+        /// If a later change has added the user again, the list entry is kept. The value 0 removes
+        /// the entry unconditionally.
         left: ChangeNumber,
     },
     /// Sets which messages of a listed conversation notify the user.
@@ -536,7 +540,7 @@ pub struct UserWriteSet {
     /// The conversation whose list entry changed. This is not set if only the entry's `notified`
     /// seq changed, which records how far push notifications cover the conversation.
     pub list_entry: Option<ConversationId>,
-    /// Whether [`User::cleanup`] changed, which is stored in the account row.
+    /// Whether [`User::cleanup`] changed. That field is stored in the account row.
     pub cleanup: bool,
     /// The users whose block list entries changed.
     pub blocks: BTreeSet<UserId>,
@@ -564,7 +568,7 @@ pub enum UserEvent {
     SessionOpened {
         /// The device.
         device: DeviceId,
-        /// The device whose session ended to make room for it.
+        /// The device whose session was ended to make room for the new session, if any.
         evicted: Option<DeviceId>,
     },
     /// All sessions were ended.

@@ -35,7 +35,8 @@ struct Channel {
     state: Option<Conversation>,
     members: BTreeMap<UserId, ChannelMember>,
     authors: BTreeMap<UserId, ChannelAuthor>,
-    /// The departures, and the latest message with its deduplication record.
+    /// The channel's other stored rows: the members' departures, and the latest message with its
+    /// deduplication record.
     other_rows: PrefetchedRows,
     feed: Vec<EventType>,
 }
@@ -57,7 +58,7 @@ impl Channel {
         channel
     }
 
-    /// Returns the state with the rows of all authors.
+    /// Returns the channel's state with the rows of all its authors loaded into it.
     fn with_authors(&self) -> Conversation {
         let mut state = self.conversation().clone();
         for (user, author) in &self.authors {

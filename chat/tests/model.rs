@@ -70,7 +70,7 @@ struct Model {
     /// The retention period in seconds; 0 keeps messages forever.
     retention_secs: u64,
     expired: u64,
-    /// The users whom the other user of the direct conversation has blocked.
+    /// The users who are blocked by their peer in the direct conversation.
     blocked: BTreeSet<UserId>,
 }
 

@@ -33,8 +33,9 @@ fn blocks_are_bounded() {
         let block = UserCommand::ListBlock { other: user(&format!("u{number}")), entry };
         apply_user(&mut state, at, &block, false).outcome
     });
-    // The list may accept more than `BLOCKS_MAX` entries. The API enforces that limit, while the
-    // list has extra capacity for concurrent blocks and for lifted ones.
+    // The block list may accept more than `BLOCKS_MAX` entries. It is the API that enforces that
+    // limit. The list itself has extra capacity for blocks that are made concurrently, and for
+    // blocks that have been lifted.
     assert!(accepted >= BLOCKS_MAX, "{accepted}");
     assert_eq!(code, "too_many_blocks");
 }

@@ -26,8 +26,8 @@ use crate::slot::ConversationId;
 pub struct Departure {
     /// The user left, so other users cannot add them.
     pub left: bool,
-    /// The group's [invitation epoch](crate::ConversationHead::invitation_epoch) just after another
-    /// member removed the user, or 0 if the user was not removed.
+    /// If another member removed the user, the group's [invitation
+    /// epoch](crate::ConversationHead::invitation_epoch) just after that removal. Otherwise 0.
     ///
     /// The user cannot rejoin with an invitation that was created before that epoch.
     pub removed: ChangeNumber,
@@ -36,20 +36,22 @@ pub struct Departure {
 }
 
 impl Departure {
-    /// Returns the record for a user whose membership has just ended. `left` is true if the user
-    /// left voluntarily.
+    /// Returns the record for a user whose membership has just ended.
     ///
-    /// Otherwise the user was removed, and `number` is the change number or membership epoch of
-    /// that removal.
+    /// `left` is true if the user left voluntarily, and false if they were removed. For a removal,
+    /// `number` is the removal's change number or membership epoch. Otherwise it is ignored.
     pub(super) fn after_removal(left: bool, number: ChangeNumber) -> Self {
         Self { left, removed: if left { ChangeNumber(0) } else { number }, banned: false }
     }
 
-    /// Checks that the user may be added. `by_user` is true if another user adds them, and false if
-    /// the application's backend does or they accept an invitation.
+    /// Checks that the user may be added to the group.
+    ///
+    /// `by_user` is true if another user is adding them. It is false if the application's backend
+    /// is adding them, or if they are accepting an invitation.
     ///
     /// # Errors
-    /// `Banned` or `LeftGroup`.
+    /// `Banned` if the user is banned. `LeftGroup` if the user has left the group and `by_user` is
+    /// true.
     pub fn check_addable(self, by_user: bool) -> Result<(), Refusal> {
         match self {
             Self { banned: true, .. } => Err(Refusal::Banned),
@@ -64,7 +66,8 @@ impl Departure {
 pub struct InvitationId {
     /// When it expires.
     pub expires_at: Timestamp,
-    /// The group's [invitation epoch](crate::ConversationHead::invitation_epoch) when it was created.
+    /// The group's [invitation epoch](crate::ConversationHead::invitation_epoch) at the time when
+    /// the invitation was created.
     pub change: ChangeNumber,
 }
 
@@ -85,9 +88,11 @@ impl Conversation {
         if self.head.deleted {
             return Err(Refusal::NoSuchConversation);
         }
-        // Refuse an expired invitation. The record of a revocation is dropped once the invitation
-        // expires, so without this check a revoked invitation could become usable again. The
-        // proposer has also checked the expiry, but earlier and by its own clock.
+        // Refuse an expired invitation. The proposer has already checked the expiry, but earlier
+        // and by its own clock, so check again here.
+        //
+        // This matters for revoked invitations. The record of a revocation is dropped once the
+        // invitation expires, so without this check a revoked invitation could become usable again.
         if invitation.expires_at <= at {
             return Err(Refusal::InvitationExpired);
         }

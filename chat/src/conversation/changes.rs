@@ -261,8 +261,10 @@ pub(super) struct CheckedChange<'a> {
     pub(super) digest: Option<Digest>,
 }
 
-/// Records a change. For a reaction, only the target's patch must be prefetched. Any other change
-/// needs the whole target message.
+/// Records a change to a message (the target).
+///
+/// For a reaction, `prefetched` only needs to contain the target's patch. For any other change, it
+/// must contain the whole target message.
 pub(super) fn accept(
     conversation: &mut Conversation,
     id: ConversationId,

@@ -39,8 +39,8 @@ pub struct ChannelHead {
     pub member_count: u64,
     /// A counter that starts at [`Self::FIRST_EPOCH`] and advances whenever users join or leave.
     ///
-    /// It orders invitations and updates to users' conversation lists. Other groups use the change
-    /// number for that purpose.
+    /// In a channel, this counter establishes the order of invitations and of updates to users'
+    /// conversation lists. Other groups use the change number for that purpose.
     pub membership_epoch: ChangeNumber,
     /// Who may post. This value never changes, and does not apply to a managed channel.
     pub posting: Posting,
@@ -260,8 +260,9 @@ pub(super) fn remove_member(
 ) -> ApplyResult {
     let Some(member) = conversation.members.get(user) else {
         let mut applied = outcome_only(Outcome::Accepted(head_info(&conversation.head)));
-        // If the user has already left, the removal is still recorded, but only once. The record
-        // prevents the user from rejoining with an earlier invitation.
+        // The user is not a member. If they left the channel and have no removal on record yet,
+        // still record this removal. The record prevents the user from rejoining with an earlier
+        // invitation.
         let before = prefetched.departure(user);
         if before.left && before.removed == ChangeNumber(0) {
             let channel = channel_head(&mut conversation.head);

@@ -26,9 +26,9 @@ use crate::id::{DeviceId, UserId};
 pub struct ChannelAuthor {
     /// The bytes that count against their storage quota.
     pub usage: Usage,
-    /// The send state of each of their devices that has posted.
+    /// The send state of each of the author's devices that has posted.
     pub sender_states: BTreeMap<DeviceId, SenderState>,
-    /// The state kept from the user's devices whose sessions have ended.
+    /// The state that is kept from the author's former devices, whose sessions have ended.
     pub history: Option<MemberHistory>,
 }
 
@@ -63,8 +63,8 @@ impl Conversation {
             ) => Some(user),
             _ => None,
         };
-        // Deleting or expiring a message reduces its sender's storage usage, so the sender's row is
-        // needed.
+        // Deleting or expiring a message reduces its sender's storage usage. That usage is in the
+        // sender's author row, so the row must be loaded.
         let messages = prefetched.target.iter().chain(&prefetched.expiring);
         let users = messages.map(|it| &it.message.sender).chain(new_author(command)).chain(actor);
         users.filter(|user| !self.usage.contains_key(*user)).cloned().collect()
@@ -78,8 +78,8 @@ impl Conversation {
     }
 }
 
-/// Returns the user for whom `command` may create an author row, or whose author row it may move
-/// into the conversation.
+/// Returns the user whose author row `command` may create, or may move into the conversation's own
+/// state. Returns `None` for a command that does neither.
 fn new_author(command: &Command) -> Option<&UserId> {
     match command {
         Command::Send(message) | Command::Import { message, .. } => Some(&message.sender),
@@ -118,7 +118,8 @@ impl LoadedAuthors {
         Self { users, keeps_sender_loaded }
     }
 
-    /// Takes the authors' rows out of the channel's state again after a command.
+    /// Runs after a command, and removes the author rows that were loaded for that command from the
+    /// channel's in-memory state.
     ///
     /// Must be called after [`unload_members`](super::channel::unload_members), which leaves only
     /// the owners and admins as members.

@@ -79,7 +79,7 @@ pub enum CleanupCommand {
         device: DeviceId,
         /// Its cursor as the proposer read it.
         cursor: Option<Cursor>,
-        /// Its sender state as the proposer read it.
+        /// The device's sender state, as the node that proposed this command read it.
         sender_state: Option<SenderState>,
     },
 }
@@ -109,7 +109,7 @@ impl CleanupCommand {
 pub struct MemberHistory {
     /// The highest delivered and read positions of the ended devices.
     pub progress: UserProgress,
-    /// The number of messages that the ended devices sent.
+    /// The number of messages that were sent by the user's devices whose sessions have ended.
     pub sent: u64,
     /// An upper bound on the seqs of the messages that the ended devices sent.
     pub sent_up_to: Seq,

@@ -48,8 +48,9 @@ impl ReadMode {
     }
 }
 
-/// Returns the device's cursor, or a new one. Returns `None` if the device belongs to another user,
-/// or to a deleted one.
+/// Returns the device's cursor, or a new cursor if the device has none. Returns `None` if the
+/// device's cursor belongs to another user, or if the conversation was closed because `user` was
+/// deleted.
 fn device_cursor(conversation: &Conversation, user: &UserId, device: DeviceId) -> Option<Cursor> {
     match conversation.cursors.get(&device) {
         _ if conversation.is_closed_for(user) => None,

@@ -61,8 +61,8 @@ pub(super) fn import(
     applied
 }
 
-/// Records an imported reaction to the last message, with the earliest time that the change log
-/// allows.
+/// Records an imported reaction to the last message. The reaction gets the earliest timestamp that
+/// the change log allows.
 ///
 /// An imported reaction goes into the change log like any other reaction. Exporting or erasing a
 /// user's data relies on that log to find the user's reactions.

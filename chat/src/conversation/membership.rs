@@ -233,8 +233,9 @@ pub(super) fn remove_member(
         return channel::remove_member(conversation, id, at, by, user, prefetched);
     }
     let Some(member) = conversation.members.remove(user) else {
-        // If the user has already left, the removal is still recorded, but only once. The record
-        // prevents the user from rejoining with the invitations created so far.
+        // The user is not a member. If they left by themselves, still record the removal, unless
+        // one is recorded already. The record keeps them from rejoining with any invitation created
+        // so far.
         let before = prefetched.departure(user);
         if before.left && before.removed == ChangeNumber(0) {
             let kind = ChangeKind::Removed { member: user.clone(), promoted: None };
@@ -406,8 +407,9 @@ pub(super) fn set_role(
     if would_have_owner != needs_owner {
         return refused(Refusal::NotAllowed);
     }
-    // A channel's owners and admins are limited to `MEMBERS_MAX`. Only a channel can fail this
-    // check, because no other group can have that many owners and admins plus an ordinary member.
+    // Refuse to promote an ordinary member if there are already `MEMBERS_MAX` owners and admins.
+    // This can happen only in a channel, because any other group has at most `MEMBERS_MAX` members
+    // in total.
     if member.role == Role::Member && is_full {
         return refused(Refusal::TooManyMembers { limit: MEMBERS_MAX as u64 });
     }

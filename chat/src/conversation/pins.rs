@@ -69,10 +69,10 @@ pub(super) fn set(
     }
 }
 
-/// Returns the oldest pin if no member can see its message any more.
+/// Returns the oldest pin, provided that no member can see the pinned message any more.
 ///
-/// No member can unpin a message that they cannot see, so such a pin would count against the limit
-/// forever. When the limit is reached, a new pin therefore replaces it.
+/// Members cannot unpin a message that they cannot see, so such a pin would count against the limit
+/// on pins forever. To prevent that, a new pin replaces it when the limit is reached.
 ///
 /// For a channel, only the owners, the admins and the requesting member are loaded, so only they
 /// are considered.

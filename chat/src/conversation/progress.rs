@@ -5,10 +5,12 @@
 //! sender.
 //!
 //! This state is derived from members and cursors and maintained incrementally. Each watermark
-//! tracks the two members who are furthest behind. A confirmation can change the watermark only if
-//! it comes from one of these two. When one of them advances, another member who is still at the
-//! old position takes their place in the pair. All the confirmations of one message together
-//! therefore cost only a few scans of the member list, in whatever order they arrive.
+//! tracks the two members who are furthest behind; the second is needed when the first is the
+//! sender. A confirmation can change the watermark only if it comes from one of these two.
+//!
+//! When one of the two advances, another member who is still at the old position takes their place
+//! in the pair. When all members confirm a message, in whatever order, the total cost is therefore
+//! only a few scans of the member list.
 //!
 //! A member counts as having confirmed everything sent before they joined, whether or not they can
 //! see it. A message's status therefore never regresses when a user joins.
@@ -30,7 +32,8 @@ use crate::unreadable::UnreadableRanges;
 pub struct UserProgress {
     /// Some device has received all messages up to this seq.
     pub delivered: Seq,
-    /// Like `delivered`, without what was confirmed only in the background.
+    /// Like `delivered`, but does not count messages that devices confirmed only while in the
+    /// background.
     pub foreground: Seq,
     /// The user has read all messages up to this seq on some device.
     pub read: Seq,
@@ -39,7 +42,7 @@ pub struct UserProgress {
 }
 
 impl UserProgress {
-    /// Returns the progress with every position at or beyond `seq`.
+    /// Returns this progress with each position that is below `seq` raised to `seq`.
     #[must_use]
     pub fn at_least(self, seq: Seq) -> Self {
         let [delivered, foreground, read, public_read] =
@@ -102,7 +105,8 @@ impl ReceiptWatermarks {
             && !others.any(|(_, member)| member.joined_at < seq && member.ranges.contains(seq))
     }
 
-    /// Returns whether the member `user` has publicly confirmed message `seq` as unreadable.
+    /// Returns whether the member `user` has reported that they could not decrypt message `seq`.
+    /// Only reports that other members can see are considered, and not those from hidden reads.
     pub(super) fn is_unreadable_for(&self, seq: Seq, user: &UserId) -> bool {
         self.unreadable.get(user).is_some_and(|member| member.ranges.contains(seq))
     }
@@ -117,8 +121,9 @@ impl ReceiptWatermarks {
         (watermark(&self.delivered), watermark(&self.read))
     }
 
-    /// Returns the watermark, given the `lowest` position among the members who are considered.
-    /// `lowest` is `None` if there are no such members.
+    /// Returns the watermark, which is the seq up to which all members in question have received or
+    /// read the conversation. `lowest` is the lowest position among those members, or `None` if
+    /// there are no such members.
     fn watermark(&self, lowest: Option<Seq>) -> Seq {
         lowest.unwrap_or(self.last_seq).max(self.imported).min(self.last_seq)
     }
@@ -126,8 +131,9 @@ impl ReceiptWatermarks {
     /// Returns the member furthest behind in delivery and the one furthest behind in reading, which
     /// may be the same user.
     ///
-    /// Only a watermark that excludes one of these members can be higher than the [overall
-    /// ones](ReceiptWatermarks::overall).
+    /// These members hold back the [overall watermarks](ReceiptWatermarks::overall). A watermark
+    /// that excludes one of them may be higher, whereas excluding any other member makes no
+    /// difference.
     pub fn furthest_behind(&self) -> impl Iterator<Item = &UserId> {
         [&self.delivered.lowest, &self.read.lowest].into_iter().flatten().map(|(_, user)| user)
     }
@@ -202,7 +208,8 @@ impl LowestTwo {
     }
 }
 
-/// Progress derived from members and cursors.
+/// How far each user has received and read the conversation. This is derived from the members and
+/// their devices' cursors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
     /// The progress of every user who has or had a cursor, including former members.
@@ -212,8 +219,8 @@ pub(super) struct Progress {
     /// For each user, the messages that they have publicly confirmed as unreadable (they could not
     /// decrypt them). Includes former members, and omits users without such messages.
     unreadable_by_user: BTreeMap<UserId, UnreadableRanges>,
-    /// The public unreadable ranges of the current members only. Every [`ReceiptWatermarks`] shares
-    /// this map.
+    /// The ranges of `unreadable_by_user`, restricted to the current members. Every
+    /// [`ReceiptWatermarks`] shares this map.
     unreadable: Arc<UnreadableByMember>,
 }
 
@@ -306,8 +313,9 @@ impl Progress {
     }
 }
 
-/// Returns a function that computes a member's position for the watermark. The position is the
-/// selected field of the member's progress, or the seq at which they joined if that is higher.
+/// Returns a function that computes a member's position for the watermark. That is the field of the
+/// member's progress that `position` selects. If the member joined at a higher seq, that seq is
+/// used instead.
 fn effective_position(
     users: &BTreeMap<UserId, UserProgress>,
     position: fn(&UserProgress) -> Seq,

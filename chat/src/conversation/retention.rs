@@ -46,14 +46,15 @@ impl Retention {
     }
 }
 
-/// Maximum number of spans, which keeps the head small.
+/// Maximum number of retention spans in a conversation. The spans are stored in the conversation's
+/// head, which the limit keeps small.
 const SPANS_MAX: usize = 64;
 
 /// A range of consecutive messages that were sent under the same retention period and have not
 /// expired yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetentionSpan {
-    /// The exclusive lower bound; it advances as messages are deleted.
+    /// The span starts after this seq, which advances as the span's messages are deleted.
     pub after: Seq,
     /// The last seq of the span (inclusive). `None` while the span's retention period still applies
     /// to new messages.
@@ -69,8 +70,8 @@ impl RetentionSpan {
 }
 
 impl ConversationHead {
-    /// Returns the period after which [`Command::Expire`](crate::Command::Expire) erases a message:
-    /// the shorter of the cluster's period and a group's own.
+    /// Returns the period after which [`Command::Expire`](crate::Command::Expire) erases a message.
+    /// This is the cluster's retention period or the group's own, whichever is shorter.
     pub fn prefix_retention(&self, cluster_retention: Option<Retention>) -> Option<Retention> {
         let own = self.pending_retention().filter(|_| self.retention_spans.is_empty());
         own.into_iter().chain(cluster_retention).min()
@@ -91,7 +92,8 @@ impl ConversationHead {
     }
 }
 
-/// Returns the spans after the period has changed to `retention`.
+/// Returns the conversation's retention spans as they will be after its retention period has
+/// changed to `retention`.
 fn next_spans(head: &ConversationHead, retention: Option<Retention>) -> Vec<RetentionSpan> {
     let open = |after, retention| RetentionSpan { after, up_to: None, retention };
     let mut spans = head.retention_spans.clone();
@@ -103,8 +105,8 @@ fn next_spans(head: &ConversationHead, retention: Option<Retention>) -> Vec<Rete
     spans
 }
 
-/// Advances the start of the span that contains `up_to`, so that the span no longer includes the
-/// messages up to that seq. Idempotent.
+/// Records that the messages up to `up_to` have expired. This shortens the retention span that
+/// contains `up_to`, so that the span starts after that seq. Idempotent.
 pub(super) fn mark_expired(head: &mut ConversationHead, up_to: Seq) -> ApplyResult {
     let mut result = outcome_only(Outcome::Accepted(head_info(head)));
     for span in &mut head.retention_spans {

@@ -70,10 +70,13 @@ fn find_duplicate(
     prefetched: &PrefetchedRows,
 ) -> Option<CommitInfo> {
     let prior = prefetched.prior_send?;
-    // Mentions of non-members were dropped when the first attempt was stored, so a true retry may
-    // mention more users than the stored message does. Drop these extra mentions before comparing
-    // the bodies. Keep an extra mention only if the user is known to have been a member at the
-    // first attempt, because that attempt would have stored it.
+    // When the first attempt was stored, its mentions of non-members were dropped. A true retry may
+    // therefore mention more users than the stored message does, so drop these extra mentions
+    // before comparing the bodies.
+    //
+    // The exception is an extra mention of a user who is known to have been a member at the first
+    // attempt. That attempt would have stored the mention, so this is a real difference, and the
+    // mention is kept.
     let mut body = command.body.clone();
     body.mentions.retain(|user| {
         let member = conversation.and_then(|it| it.members.get(user));
@@ -250,9 +253,9 @@ pub(super) fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Convers
 /// Returns the outbox operations that add a direct conversation to the conversation lists of both
 /// users. A conversation with oneself is added to only one list.
 ///
-/// A user's list limits how many conversations other users may add to it. If the new entry in the
-/// list of `other` must count against that limit, pass an `adder` that identifies `one`. Otherwise
-/// pass `None`.
+/// There is a limit on how many conversations other people may add to a user's list. To count this
+/// conversation against the limit of `other`, pass an `adder` that identifies `one`. Otherwise pass
+/// `None`.
 pub(super) fn add_to_list_ops(
     conversation: ConversationId,
     one: &UserId,

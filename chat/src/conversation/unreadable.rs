@@ -31,21 +31,22 @@ pub struct UserUnreadable {
     pub hidden: UnreadableRanges,
 }
 
-/// What the other members see of one member's unreadable messages.
+/// The messages that one member could not decrypt, as far as the other members may know about them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberUnreadable {
     /// See [`Member::joined_at`]. This member does not affect the status of the messages up to this
     /// seq.
     pub joined_at: Seq,
-    /// The member's [`UserUnreadable::public`]; not empty.
+    /// The member's unreadable messages up to their public read position; see
+    /// [`UserUnreadable::public`]. Never empty.
     pub ranges: UnreadableRanges,
 }
 
 /// The current members who have unreadable messages.
 pub type UnreadableByMember = BTreeMap<UserId, MemberUnreadable>;
 
-/// Returns the public unreadable ranges of the current `members`, selected from those of all
-/// `users`.
+/// Returns the public unreadable ranges of the current `members`. `users` has the ranges by user,
+/// and entries of users who are not members are left out.
 pub(super) fn by_member(
     users: &BTreeMap<UserId, UnreadableRanges>,
     members: &BTreeMap<UserId, Member>,
@@ -57,11 +58,14 @@ pub(super) fn by_member(
     users.iter().filter_map(entry).collect()
 }
 
-/// Records the messages that `user` could not decrypt. `confirmed` holds their ranges, as reported
-/// by a confirmation up to `seq`. Returns whether the user's stored ranges changed.
+/// Records the messages that `user` could not decrypt. Returns whether the user's stored ranges
+/// changed.
 ///
-/// Call this before the confirmation advances the user's progress, because messages that the user
-/// had already read must stay read. Nothing is recorded in an unencrypted conversation.
+/// The user is confirming the messages up to `seq`, and `confirmed` has the ranges that this
+/// confirmation reports as unreadable. Nothing is recorded in an unencrypted conversation.
+///
+/// Call this before the confirmation advances the user's read position. The old position is needed
+/// to leave out the messages that the user had already read, which must stay read.
 pub(super) fn record(
     conversation: &mut Conversation,
     user: &UserId,

@@ -111,8 +111,9 @@ pub(super) fn update_usage(
         sender_state.expect("a message has a sender state").usage = usage;
         return;
     }
-    // When a device is removed, its sender state may have held the newest copy of the usage. Write
-    // the user's usage row so that this copy is not lost.
+    // A member history is written when a device is removed. That device's sender state may have
+    // held the newest copy of the user's usage, so also write the user's usage row. Otherwise that
+    // copy would be lost.
     writes.usage.extend(writes.member_history.clone());
     let mut adjust_row = |user: &UserId, charge: u64, refund: u64| {
         if charge != refund && !conversation.head.is_backend(user) {

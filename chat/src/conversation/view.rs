@@ -44,17 +44,18 @@ pub struct ReceiptSummary {
     /// which they may see messages: the last seq when they joined, or 0 if the whole history is
     /// visible.
     pub visible_after: SeqHistogram,
-    /// A histogram of the members' delivered positions. A position below the member's value in
-    /// `visible_after` is raised to that value.
+    /// A histogram of the members' delivered positions. If a member's position is below that
+    /// member's `visible_after` seq, the member is counted at the `visible_after` seq instead.
     pub delivered: SeqHistogram,
-    /// A histogram of the members' public read positions. A position below the member's value in
-    /// `visible_after` is raised to that value.
+    /// A histogram of the members' public read positions. If a member's position is below that
+    /// member's `visible_after` seq, the member is counted at the `visible_after` seq instead.
     pub read: SeqHistogram,
     /// The members who are furthest behind in delivery.
     pub delivered_watermark: LowestTwo,
     /// The members who are furthest behind in reading.
     pub read_watermark: LowestTwo,
-    /// For each member, the messages up to their public read position that they could not decrypt.
+    /// For each member, the messages that the member could not decrypt. Only messages up to the
+    /// member's public read position are included.
     pub unreadable: Arc<UnreadableByMember>,
 }
 
@@ -226,9 +227,9 @@ impl ConversationView {
         if seq <= self.head.expired {
             return (0, 0);
         }
-        // Members who joined too late to see the message are at or above `seq` in every histogram,
-        // so they look as if they had received and read it. They must be subtracted from each
-        // count.
+        // The histograms count a member who joined too late to see the message at or above `seq`,
+        // as if that member had received and read it. Count those members, so that they can be
+        // subtracted from both results.
         let joined_later = self.receipts.visible_after.count_at_or_above(seq);
         let is_visible = self
             .members

@@ -6,10 +6,11 @@ use crate::limits::BLOCKS_MAX;
 use crate::number::Timestamp;
 use crate::outcome::Refusal;
 
-/// Maximum number of entries in a block list. It is higher than [`BLOCKS_MAX`], which proposers
-/// check before proposing a block.
+/// Maximum number of entries in a block list.
 ///
-/// The extra capacity is for concurrent blocks, and for the entries of blocks that were lifted.
+/// The limit that users see is [`BLOCKS_MAX`], which is checked before a block is proposed. This
+/// limit is higher, because concurrent blocks can all pass that check, and because a block that was
+/// lifted keeps its entry.
 const ENTRIES_MAX: usize = 2 * BLOCKS_MAX;
 
 /// An entry of a user's block list. It is only a copy of the blocker's flag in the

@@ -41,7 +41,8 @@ const FREQUENT_ADDERS_MAX: usize = 8;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ListVersion(pub u64);
 
-/// Identifies one change of a conversation that has woken list entries. Only compared for equality.
+/// Identifies the change of a conversation that caused its dormant list entries to be woken. These
+/// ids are only compared for equality.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WakeId(pub u64);
 
@@ -50,8 +51,8 @@ pub struct WakeId(pub u64);
 pub struct ListHead {
     /// The list's current version. It advances when the list changes or a device signs in.
     pub version: ListVersion,
-    /// The total of the unread counts in the entries' summaries. How much an entry contributes
-    /// depends on what its [notification level counts](NotificationLevel::counted).
+    /// The total of the unread counts in the entries' summaries. Each entry contributes only the
+    /// messages that [count at its notification level](NotificationLevel::counted).
     pub unread: UnreadTotal,
     /// The devices that are known to confirm changes, such as edits and reactions.
     ///
@@ -60,8 +61,8 @@ pub struct ListHead {
     pub confirms_changes: BTreeSet<DeviceId>,
     /// How many conversations other users have recently added to this list.
     pub unsolicited: UnsolicitedCount,
-    /// How many of the groups counted in `unsolicited` each user added, for the users who added the
-    /// most.
+    /// The users who have added this user to the most groups, each with their number of groups.
+    /// Only the groups that are counted in `unsolicited` are considered.
     ///
     /// To stay small, the map has at most eight counters. When a ninth adder appears, every counter
     /// is decremented, as in the Misra-Gries algorithm. A count can therefore be too low by up to a
@@ -101,8 +102,8 @@ pub enum NotificationLevel {
 }
 
 impl NotificationLevel {
-    /// Converts the two flags that represent a level in rows, commands and frames. There are two
-    /// flags because version 0.2 had only `muted`.
+    /// Returns the level that the flags `muted` and `mentions_only` stand for. Rows, commands and
+    /// frames represent a level as these two flags, because version 0.2 had only `muted`.
     pub fn from_flags(muted: bool, mentions_only: bool) -> Self {
         match (muted, mentions_only) {
             (true, _) => Self::None,
@@ -111,8 +112,9 @@ impl NotificationLevel {
         }
     }
 
-    /// Returns how much a conversation adds to the user's badge at this level. The conversation has
-    /// `unread` messages, of which `mentions` mention the user.
+    /// Returns how much a conversation with this notification level adds to the user's unread
+    /// badge. `unread` is the conversation's unread count, and `mentions` is how many of those
+    /// messages mention the user.
     pub fn counted(self, unread: Unread, mentions: u64) -> Unread {
         match self {
             Self::None => Unread::default(),
@@ -219,9 +221,10 @@ pub struct ConversationListEntry {
     /// The saved starting points of the user's devices, keyed by [`Device::list_version`]. A device
     /// receives the messages after its starting point.
     ///
-    /// A starting point comes from the summary that this entry had when the device signed in. An
-    /// update of the entry may replace that summary, so each update first saves the starting points
-    /// here. A device that signed in after the last update is not in this map yet.
+    /// A device's starting point is derived from the summary that this entry had when the device
+    /// signed in. An update of the entry may replace that summary, so each update first saves the
+    /// starting points in this map. A device that signed in after the last update is not in the map
+    /// yet.
     pub device_starts: BTreeMap<ListVersion, Seq>,
     /// Messages up to this seq need no further notification on any push registration.
     pub notified: Seq,
@@ -335,8 +338,11 @@ pub fn last_activity(last_at: Timestamp, has_just_joined: bool, added_at: Timest
 /// A variant's number is part of a storage key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListIndex {
-    /// The [live](ConversationListEntry::is_live) entries. The other indexes are based on the
-    /// summary, so they omit entries without a summary, and may be out of date for a woken entry.
+    /// The [live](ConversationListEntry::is_live) entries.
+    ///
+    /// All other indexes are computed from the summaries that the entries store. Those indexes
+    /// therefore omit an entry that has no summary. They may also be out of date for a woken entry,
+    /// whose conversation has changed since the summary was made.
     Live = 0,
     /// Those that are not archived.
     Unarchived = 1,
@@ -348,7 +354,7 @@ pub enum ListIndex {
     Unread = 4,
     /// Those with messages that no device has received.
     Undelivered = 5,
-    /// Those that may still need a push notification.
+    /// The entries with messages that may still need a push notification.
     Unnotified = 6,
     /// The entries of end-to-end encrypted conversations, which a new device must join. This is the
     /// only index that has [unlisted](EntrySummary::is_unlisted) entries.
@@ -433,7 +439,7 @@ pub struct SummaryUpdate {
     pub skipped: Seq,
     /// The conversation's last change.
     pub last_change: ChangeNumber,
-    /// The conversation's last seq at that change.
+    /// The seq that was the conversation's last when `last_change` was made.
     pub last_change_after: Seq,
     /// The last message and change that each of the user's devices has confirmed, if any.
     pub cursors: BTreeMap<DeviceId, (Seq, ChangeNumber)>,
@@ -462,21 +468,28 @@ pub struct ListStart {
     /// devices stopped receiving, not at the end of the conversation.
     pub is_only_device: bool,
     /// The slots whose conversations could not be read when the device signed in. In those
-    /// conversations, the device starts with the first message that was sent after the sign-in.
+    /// conversations, the device starts with the first message that was sent after the sign-in. If
+    /// `is_only_device` is set and there are earlier messages that none of the user's devices has
+    /// received, it starts with those instead.
     pub deferred_slots: Vec<Range<u16>>,
 }
 
 impl ListStart {
-    /// Returns the marker that stands in for the device's starting seq in a conversation that could
-    /// not be read when the device signed in.
+    /// Returns the marker to use in place of the device's starting seq.
+    ///
+    /// The marker is needed for a conversation that could not be read when the device signed in,
+    /// because the real starting seq could not be determined then.
     pub fn deferred_seq(&self) -> Seq {
         if self.is_only_device { Device::START_AT_UNDELIVERED } else { Device::START_AT_SIGN_IN }
     }
 }
 
 impl Device {
-    /// Returns the seq after which the device starts in conversation `id`, or
-    /// [a marker](Self::is_deferred_start). `entry` is the conversation's list entry.
+    /// Returns the seq after which delivery to the device starts in conversation `id`. `entry` is
+    /// the conversation's list entry.
+    ///
+    /// If the seq could not be determined when the device signed in, the result is [a
+    /// marker](Self::is_deferred_start) instead of a real seq.
     pub fn start_seq(&self, id: ConversationId, entry: Option<&ConversationListEntry>) -> Seq {
         if let Some(seq) = self.start_seqs.get(&id) {
             return *seq;
@@ -488,8 +501,9 @@ impl Device {
         entry.and_then(|entry| self.start_in_entry(entry)).unwrap_or_default()
     }
 
-    /// Returns the device's starting point according to the summary that `entry` had when the
-    /// device signed in. Returns `None` if the entry had no summary then.
+    /// Returns the seq from which this device starts in the conversation of `entry`. It is computed
+    /// from the summary that the entry had when the device signed in. Returns `None` if the entry
+    /// had no summary then.
     fn start_in_entry(&self, entry: &ConversationListEntry) -> Option<Seq> {
         let start = self.list_start.as_ref()?;
         if entry.version > self.list_version {
@@ -555,8 +569,11 @@ impl ListHead {
         }
     }
 
-    /// Subtracts the groups that `adder` has added from the count of unsolicited groups. All adders
-    /// share one limit on that count, and these groups then no longer use it up.
+    /// Subtracts the groups to which `adder` has added this user from the user's count of
+    /// unsolicited groups.
+    ///
+    /// That count has one limit for all adders together. After this call, the groups of `adder` no
+    /// longer count against that limit.
     pub(super) fn refund_additions_of(&mut self, adder: &UserId) {
         let count = self.frequent_adders.remove(&UserHash::new(adder)).unwrap_or(0);
         self.unsolicited.groups = self.unsolicited.groups.saturating_sub(count);
@@ -569,8 +586,10 @@ impl ListHead {
         self.version
     }
 
-    /// Increments the list's version, unless it is still 0. Used for the commands that already
-    /// existed in Synod 0.1, which must leave a version of 0 unchanged.
+    /// Increments the list's version, unless it is still 0.
+    ///
+    /// The commands that already existed in Synod 0.1 use this function, because they must leave a
+    /// version of 0 unchanged.
     fn advance_if_counting(&mut self) -> ListVersion {
         if self.version == ListVersion(0) { self.version } else { self.advance() }
     }
@@ -584,8 +603,9 @@ fn update_entry(
     change: impl FnOnce(&mut ConversationListEntry),
 ) -> &mut ConversationListEntry {
     let entry = user.conversations.get_mut(&id).expect("the caller checked that it exists");
-    // Devices that signed in since the entry's last change derive their starting points from the
-    // entry's current summary. Save those starting points before `change` can replace the summary.
+    // A device that signed in after the entry's last change computes its starting point in the
+    // conversation from the entry's current summary (see `start_in_entry`). `change` may replace
+    // that summary, so first save each device's starting point in the entry.
     let start = |device: &Device| Some((device.list_version, device.start_in_entry(entry)?));
     entry.device_starts = user.devices.values().filter_map(start).collect();
     entry.version = user.list.version;
@@ -679,8 +699,9 @@ pub(super) fn update_summary(
     update_entry(user, id, |entry| {
         entry.summary = Some(update.summary);
         entry.tags.clone_from(&update.tags);
-        // A new summary makes a woken entry dormant again, unless it comes from version 0.2 (no
-        // `entry_version`). Such a summary may have been made before the last wake.
+        // A new summary normally makes a woken entry dormant again. But a summary from version 0.2,
+        // which has no `entry_version`, may have been made before the entry was last woken. In that
+        // case the entry stays woken.
         entry.is_woken &= update.entry_version.is_none();
         entry.joined = update.joined;
         entry.behind = behind;
@@ -692,8 +713,9 @@ pub(super) fn update_summary(
 
 /// Makes an entry live, because its conversation has changed.
 ///
-/// An entry that is already live still gets a new version. If a summary from before the change is
-/// still on its way, `update_summary` then refuses it because the versions differ.
+/// An entry that is already live still gets a new version. A summary that was made before the
+/// change may still be on its way, and the new version makes `update_summary` refuse that outdated
+/// summary.
 pub(super) fn wake(
     user: &mut User,
     at: Timestamp,
@@ -704,9 +726,9 @@ pub(super) fn wake(
     let Some(entry) = entry.filter(|_| !planted::bug(planted::Bug::EntryNotWoken)) else {
         return no_op(at);
     };
-    // If the entry was dormant, announce that a device may have missed messages or changes. A
-    // device may have connected after the conversation changed but before this wake arrived. What
-    // that device was sent was then based on the outdated summary.
+    // A device may have connected after the conversation changed, but before this wake arrived. If
+    // the entry was dormant, that device's backlog was based on the outdated summary. So announce
+    // that a device may have missed messages or changes.
     let event = (!entry.is_live()).then_some(UserEvent::BacklogListed { conversation: id });
     user.list.advance();
     update_entry(user, id, |entry| {

@@ -84,7 +84,8 @@ pub(super) fn create(
     created
 }
 
-/// Updates an existing account if it belongs to the application.
+/// Updates an existing account on behalf of the application that uses Synod. Refuses with
+/// `NameTaken` if the account does not belong to that application.
 pub(super) fn provision(
     user: &mut User,
     at: Timestamp,

@@ -152,8 +152,11 @@ fn remove(user: &mut User, ids: &[PushId]) -> PushWriteSet {
     writes
 }
 
-/// Queues notifications. Refuses the command if `after` is no longer the registration's newest
-/// notification number, because the same notifications may have been queued already.
+/// Queues notifications for the push registration `id`.
+///
+/// `after` is the registration's newest notification number, as the proposer saw it. If that number
+/// has changed since, the same notifications may have been queued already, so the command is
+/// refused.
 fn notify(
     user: &mut User,
     at: Timestamp,
@@ -192,11 +195,11 @@ fn notify(
 }
 
 /// Merges the push marks of conversation `id` into a single mark in its conversation list entry. A
-/// push mark is the last seq that one registration was notified of.
+/// push mark is the last seq that one registration was notified of. Without merging, each
+/// registration would keep one mark for every conversation in the list.
 ///
-/// The marks are merged only once no registration needs a notification for the messages that the
-/// entry's summary covers. Without merging, each registration would keep one mark for every
-/// conversation in the list.
+/// The merged mark is the last seq in the entry's summary. So nothing is merged while any
+/// registration still needs a notification for a message up to that seq.
 pub(super) fn merge_marks(user: &mut User, id: ConversationId, writes: &mut PushWriteSet) {
     let Some(entry) = user.conversations.get_mut(&id) else { return };
     let Some(summary) = entry.summary else { return };
@@ -236,8 +239,10 @@ fn append(
     }
 }
 
-/// Advances `done` to `up_to`, but only if `done` still equals `after`. If a replay has moved
-/// `done` in the meantime, the command is refused and the notifications are sent again.
+/// Records that the notifications up to `up_to` have been sent, by advancing `done`.
+///
+/// `after` is the value of `done` that the caller started from. If a replay has moved `done` in the
+/// meantime, the command is refused and the notifications are sent again.
 fn mark_pushed(
     push: &mut PushRegistration,
     at: Timestamp,
@@ -297,7 +302,7 @@ fn replay(push: &mut PushRegistration, at: Timestamp, id: PushId, from: u64) -> 
         return refused(Refusal::BeyondEnd { last: Seq(push.last) });
     }
     if from > push.done {
-        // This notification has not been delivered yet, so there is nothing to rewind.
+        // The notification `from` has not been delivered yet, so there is nothing to replay.
         return accepted(at, None, UserWriteSet::default());
     }
     push.done = from - 1;

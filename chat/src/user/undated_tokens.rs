@@ -61,8 +61,11 @@ impl UndatedTokens {
     }
 }
 
-/// Records when `token` was first presented, unless the token is already known. In both cases, the
-/// outcome's [`CommitInfo::at`] is the token's assigned time of issue.
+/// Records `at` as the time at which `token` was first presented, unless the token is already
+/// known.
+///
+/// The recorded time serves as the token's time of issue. The outcome reports it in
+/// [`CommitInfo::at`], whether it was recorded now or earlier.
 pub(super) fn record(user: &mut User, at: Timestamp, token: UndatedToken) -> UserApplyResult {
     if let Some(at) = user.undated_tokens.issued_at(token) {
         return outcome_only(Outcome::Duplicate(CommitInfo { at, ..CommitInfo::default() }));
