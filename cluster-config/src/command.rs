@@ -78,8 +78,8 @@ pub enum Command {
     SetFailedMove {
         /// The node that was to receive a replica.
         node: NodeId,
-        /// The group whose move to the node has been abandoned, or `None` to let the node receive
-        /// replicas again.
+        /// The group whose move to `node` has been abandoned. `None` clears the failure, so that
+        /// the node may receive replicas again.
         group: Option<GroupId>,
     },
     /// Changes one replicated setting.
@@ -202,9 +202,9 @@ pub enum Command {
     },
     /// Reports the sizes of shards. It is proposed by the node that leads those shards.
     ///
-    /// The command is not audited. The planner does not use each reported size, but a planned size
-    /// that follows the reports in coarse steps. Unless the command changes a shard's planned size,
-    /// its outcome is [`Outcome::Unchanged`].
+    /// The planner does not use the reported sizes directly. Each shard has a *planned size*, which
+    /// is updated only when the reported size has moved far enough from it. If the command changes
+    /// no planned size, its outcome is [`Outcome::Unchanged`]. The command is not audited.
     ReportSizes(Vec<SizeReport>),
     /// Removes a leaving or lost node that is not a voter of any group.
     RemoveNode {
@@ -304,7 +304,8 @@ pub enum Event {
         /// Its capacity.
         capacity: Capacity,
     },
-    /// A move to a node was abandoned, or the node may receive replicas again.
+    /// A node's record of a failed move was set or cleared. It is set when a move to the node is
+    /// abandoned, and cleared when the node may receive replicas again.
     FailedMoveChanged {
         /// The affected node.
         node: NodeId,
@@ -457,7 +458,7 @@ pub enum Event {
     CertificateReported {
         /// The reporting node.
         node: NodeId,
-        /// When its certificate expires, in Unix milliseconds.
+        /// When the node's certificate expires, in Unix milliseconds.
         expires_at_ms: u64,
     },
     /// A node was asked to renew its certificate.

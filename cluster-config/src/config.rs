@@ -160,11 +160,11 @@ pub struct ClusterConfig {
     /// The desired number of voters per shard, given enough nodes.
     #[serde(default = "three", skip_serializing_if = "is_three")]
     pub replication: u32,
-    /// The number of nodes for which the initial number of shards was chosen at bootstrap. It is at
-    /// least three.
+    /// The cluster size for which the initial number of shards was chosen at bootstrap. It is at
+    /// least three nodes.
     ///
-    /// Until the cluster has more nodes than this, no shard is split for the purpose of spreading
-    /// the data over more nodes.
+    /// Shards are split to spread the data over more nodes only once the cluster has grown beyond
+    /// this size.
     #[serde(default = "three", skip_serializing_if = "is_three")]
     pub bootstrap_nodes: u32,
     /// The highest id of any admitted or removed node. It is recorded so that ids are never reused.

@@ -27,8 +27,12 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// The level of a cluster that was never upgraded.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
-    /// Level 2 adds claims that give each push address to one user, a record of who chose a group's
-    /// id, the deletion of a direct conversation, and the peer request that discards uploads.
+    /// Level 2 adds:
+    ///
+    /// - claims that give each push address to one user
+    /// - a record of who chose a group's id
+    /// - the deletion of a direct conversation
+    /// - the peer request that discards uploads
     pub const SECOND: FeatureLevel = FeatureLevel(2);
     /// Level 3 adds:
     ///

@@ -92,7 +92,8 @@ pub enum NodeState {
     Ready,
     /// Hands off its leaderships and clients, but keeps its replicas.
     Draining,
-    /// Being decommissioned: hands off its replicas too.
+    /// The node is being decommissioned. It hands off its leaderships, its clients and also its
+    /// replicas.
     Leaving,
     /// Unreachable for so long that its replicas are replaced on other nodes.
     Lost,

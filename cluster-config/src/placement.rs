@@ -151,8 +151,9 @@ fn shift_leadership(
         (std::cmp::Reverse(load_with_one_more(leader_counts[id] - 1, nodes[id])), *id)
     });
     for from in by_load {
-        // Breadth-first search over the nodes. `reached` maps each node to the shard whose
-        // leadership it would take over, and to that shard's current leader.
+        // Search breadth-first for a chain of leadership handovers that leads from `from` to a less
+        // loaded node. For each node found, `reached` has the shard whose leadership the node would
+        // take over, and that shard's current leader.
         let mut reached: BTreeMap<NodeId, Option<(usize, NodeId)>> = BTreeMap::from([(from, None)]);
         let mut queue = VecDeque::from([from]);
         while let Some(at) = queue.pop_front() {

@@ -79,8 +79,8 @@ pub fn plan(config: &ClusterConfig, limits: PlanLimits) -> Vec<Command> {
         }
         let from = to_set(config.replicas(group));
         let allowed = match config.move_target(group) {
-            // Change the target of a move in progress only if that target is no longer the desired
-            // set of voters.
+            // The group is already being moved. Redirect the move only if it leads to a different
+            // set of voters than the desired one.
             Some(moving) => to_set(moving) != to_set(to),
             None => from == to_set(to) || budget.try_reserve(&from, &to_set(to)),
         };

@@ -130,7 +130,7 @@ pub enum Refusal {
     StillVoter {
         /// The affected node.
         node: NodeId,
-        /// One of the groups in which it votes.
+        /// One of the groups in which the node is a voter.
         group: GroupId,
     },
     /// Only a leaving or lost node can be removed.

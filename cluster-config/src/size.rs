@@ -17,8 +17,8 @@ use crate::{ClusterConfig, Event, GroupId, Settings};
 /// The planner tolerates an imbalance of the same fraction between nodes. So the inaccuracy of the
 /// planned sizes is too small to make the planner reverse an earlier move of a replica.
 pub(crate) const TOLERANCE_DIVISOR: u64 = 10;
-/// A shard counts as small up to a size of `shard_split_bytes` divided by this number. If
-/// `shard_split_bytes` is set higher than its default, the default is used in this calculation.
+/// A shard counts as small if its size is at most `shard_split_bytes` divided by this number. If
+/// `shard_split_bytes` is 0 or higher than its default, the default is divided instead.
 const SMALL_SHARD_DIVISOR: u64 = 64;
 
 /// The size of the keys and values in a shard's slots.
@@ -69,10 +69,11 @@ pub struct SizeReport {
 }
 
 impl Halves {
-    /// Splits a range of slots into two halves by size. `slot_bytes` has the sizes of consecutive
-    /// slots, starting at `first_slot`.
+    /// Splits a range of slots into two halves whose sizes are as equal as possible. `slot_bytes`
+    /// has the sizes of consecutive slots, starting at `first_slot`.
     ///
-    /// The lower half is empty if no boundary has bytes on both sides.
+    /// If fewer than two slots have any bytes, the range cannot be divided, and the lower half is
+    /// empty.
     pub fn from_slot_bytes(first_slot: u16, slot_bytes: &[u64]) -> Halves {
         let mut best =
             Halves { boundary: first_slot, lower_bytes: 0, upper_bytes: slot_bytes.iter().sum() };

@@ -12,8 +12,8 @@ use crate::planner::{any_nodes, bootstrap, check_converged, node, uniform_nodes}
 use crate::sizes::run;
 
 const NODES_MAX: usize = 30;
-/// The most slots that a node may lead, and the most that it may hold replicas of, as multiples of
-/// its fair share.
+/// The limits on a node's slots, as multiples of its fair share. `LED_MAX` is for the slots that
+/// the node leads, and `HELD_MAX` for the slots of which it holds replicas.
 const LED_MAX: f64 = 1.25;
 const HELD_MAX: f64 = 1.35;
 

@@ -103,9 +103,9 @@ proptest! {
                 *used.entry(zone).or_default() += 1;
             }
             let fullest = used.values().copied().max().unwrap_or(0);
-            // Check that the replicas are spread over zones. Take any node that has no replica of
-            // this shard. Its zone may have at most one replica fewer than the zone with the most;
-            // otherwise that node would have been a better choice.
+            // Check that the replicas are spread over zones. For each node without a replica of
+            // this shard, compare its zone with the zone that has the most replicas. If its zone
+            // had two or more replicas fewer, the planner should have chosen that node.
             for (id, node) in eligible.iter().filter(|(id, _)| !shard.replicas.contains(id)) {
                 let in_zone = node.zone.as_ref().map_or(0, |zone| *used.get(zone).unwrap_or(&0));
                 prop_assert!(fullest <= in_zone + 1, "{id} was passed over for a fuller zone");
@@ -270,7 +270,8 @@ proptest! {
         // Look only at moves, because only they are tied to a config epoch. The removal of a node
         // that votes in no group is accepted at any epoch.
         let moves = |command: &Command| matches!(command, Command::MoveShard { .. });
-        // A proposer stops at the first refusal, so only the first move matters.
+        // Whoever proposes a plan's commands stops at the first refusal. So it is enough to check
+        // that the first move is refused.
         if let Some(command) = commands.into_iter().find(moves) {
             let outcome = apply(&mut later, 0, "planner", &command).outcome;
             prop_assert!(matches!(outcome, Outcome::Refused(Refusal::StalePlan { .. })), "{:?}", outcome);

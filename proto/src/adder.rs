@@ -6,7 +6,7 @@ use chat::Adder;
 
 use crate::{DecodeError, convert};
 
-/// Returns the fields `adder` and `is_channel`.
+/// Converts `adder` to the values of the protobuf fields `adder` and `is_channel`.
 pub(crate) fn to_fields(adder: Option<Adder>) -> (Bytes, bool) {
     (convert::user_hash_bytes(adder.map(|it| it.user)), adder.is_some_and(|it| it.is_channel))
 }

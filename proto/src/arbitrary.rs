@@ -122,7 +122,7 @@ fn sealed() -> impl Strategy<Value = Arc<EncryptedPayload>> {
         })
 }
 
-/// A body with a salt, as a node proposes and stores it.
+/// A message body that includes a salt, as it does when a node proposes and stores it.
 pub(crate) fn salted_body() -> impl Strategy<Value = Body> {
     (body(), any::<[u8; 16]>()).prop_map(|(body, salt)| Body { salt: chat::Salt(salt), ..body })
 }

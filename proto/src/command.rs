@@ -64,8 +64,9 @@ pub enum Command {
         /// The owner of the entry.
         member: UserId,
     },
-    /// Makes a conversation wake the list entries of all its members, or performs one of the
-    /// deactivation steps that version 0.2 proposes.
+    /// Declares the conversation's summary in every member's list out of date, or performs one of
+    /// the steps with which version 0.2 distributes such a summary. `ActivityStep` describes the
+    /// steps.
     SetActivity {
         /// The conversation.
         id: ConversationId,
@@ -120,11 +121,12 @@ pub enum Command {
     ClaimName {
         /// The id, in its original letter case.
         name: UserId,
-        /// Lets `name` take over an abandoned claim. This is another spelling of the id, in a
-        /// different letter case, under which the proposer found neither a user nor a group.
+        /// Lets `name` take over an abandoned claim. For example, `ANN` may take over a claim on
+        /// `Ann` if `Ann` was never created.
         ///
-        /// If that spelling still holds the claim and the claim's lease has ended, `name` takes
-        /// over the claim.
+        /// The value is the claimed spelling (`Ann`), under which the proposer found neither a user
+        /// nor a group. `name` takes over the claim if that spelling still holds it and the claim's
+        /// lease has ended.
         unused: Option<UserId>,
     },
     /// Changes which registration holds a push address, if the stored claim is still `expected`.
@@ -179,8 +181,11 @@ pub enum ActivityStep {
     /// Starts a *round* in which the members' lists receive a summary of the conversation. The
     /// round's number is this command's log index. Only version 0.2 proposes this step.
     BeginDeactivation,
-    /// Records that every member's list has received the summary of the given round, unless the
-    /// conversation has changed since that round began. Only version 0.2 proposes this step.
+    /// Records that the conversation's summary has reached the conversation list of every member.
+    /// The argument is the number of the round that `BeginDeactivation` started.
+    ///
+    /// The step has no effect if the conversation has changed since that round began. Only version
+    /// 0.2 proposes this step.
     FinishDeactivation(u64),
 }
 

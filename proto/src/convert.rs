@@ -104,7 +104,8 @@ pub(crate) fn custom_field(
     custom.transpose().map_err(DecodeError::for_field(field))
 }
 
-/// Returns the field that [`custom_field`] parses.
+/// Returns the text that encodes `custom`, or an empty string if there is no custom data.
+/// [`custom_field`] is the inverse.
 pub(crate) fn custom_text(custom: Option<&chat::CustomData>) -> &str {
     custom.map_or("", chat::CustomData::as_str)
 }
@@ -231,7 +232,7 @@ impl From<crate::rows::IssuerName> for chat::IssuerName {
     }
 }
 
-/// Returns the origin with these `issuer` and `provisioned` fields.
+/// Converts the encoded fields `issuer` and `provisioned` to an account's origin.
 pub(crate) fn account_origin(issuer: String, provisioned: bool) -> chat::AccountOrigin {
     if !issuer.is_empty() {
         chat::AccountOrigin::Issuer(issuer)
@@ -242,7 +243,7 @@ pub(crate) fn account_origin(issuer: String, provisioned: bool) -> chat::Account
     }
 }
 
-/// Converts the field `members_post` of a channel.
+/// Converts a channel's `members_post` flag to the rule for who may post in the channel.
 pub(crate) fn posting(members_post: bool) -> chat::Posting {
     if members_post { chat::Posting::Members } else { chat::Posting::Admins }
 }

@@ -207,7 +207,7 @@ keys! {
     /// An entry of the index that lists all undeleted groups by id. Its value is the group's
     /// origin, which says who chose the id.
     GroupName, group_name, decode_group_name = [0xb9 (group: &UserId)];
-    /// An empty row in the index of a slot's groups by tag.
+    /// An entry of the index that finds a slot's groups by tag. Its value is empty.
     GroupTag, group_tag, decode_group_tag = [0xba (entry: &TaggedGroup)];
     /// A group's avatar: the bytes of the image, without further encoding.
     GroupAvatar, group_avatar = [0xbb (id: ConversationId)];
@@ -225,11 +225,11 @@ keys! {
     OpenReports, open_reports = REPORTS_SLOT [0xcc (reporter: &UserId)];
     /// The number of the latest report.
     LastReport, last_report = REPORTS_SLOT [0xcd];
-    /// An empty row for a conversation that a user was in, but that was removed from their list or
-    /// never fit into it.
+    /// Marks a conversation that a user has been in, but that is not in their conversation list. It
+    /// was removed from the list, or never fit into it. The row's value is empty.
     ///
-    /// The cleanup after an ended device or a deleted user finds such conversations through these
-    /// rows. There is no limit on their number.
+    /// When a device is signed out or a user is deleted, the cleanup uses these rows to find such
+    /// conversations. There is no limit on the number of these rows.
     FormerListEntry, former_list_entry, decode_former_list_entry = [0xd0 (user: &UserId) (id: ConversationId)];
     /// An entry of the index of users with pending cleanup. Its value is empty.
     PendingCleanup, pending_cleanup, decode_pending_cleanup = [0xd1 (user: &UserId)];
@@ -274,8 +274,8 @@ pub fn decode_staging(key: &[u8]) -> Result<(GroupId, &[u8]), DecodeError> {
     Ok((layout.decode::<GroupId>(group)?, final_key.bytes))
 }
 
-/// A group and one of its tags. Its key is in the group's slot. Within that slot, keys sort by tag
-/// first.
+/// A group and one of its tags, as part of a key. The key is in the group's slot. Within that slot,
+/// these keys sort by tag, and then by group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaggedGroup {
     /// The tag.

@@ -35,8 +35,9 @@ pub fn encode_outcome_with_cost(outcome: &Outcome, cost: Duration) -> Bytes {
     encode_outcome_with_wake(outcome, cost, None)
 }
 
-/// Like [`encode_outcome_with_cost`], but also encodes the dormant list entries that the proposer
-/// should wake.
+/// Like [`encode_outcome_with_cost`], but also encodes `wake`. That names the conversation list
+/// entries whose stored summaries the command has made out of date, and which the proposer should
+/// therefore wake.
 pub fn encode_outcome_with_wake(outcome: &Outcome, cost: Duration, wake: Option<&Wake>) -> Bytes {
     let cost_ns = u64::try_from(cost.as_nanos()).unwrap_or(u64::MAX);
     let wire = match outcome {

@@ -34,7 +34,8 @@ use crate::{DecodeError, convert};
 pub struct RowConverter {
     /// The Raft group whose staged snapshot is being converted, if any.
     staged_for: Option<GroupId>,
-    /// The seqs remembered from the head of each conversation in the current slot.
+    /// For each conversation in the current slot, the seqs that the converter read from its head
+    /// row.
     heads: BTreeMap<ConversationId, HeadSeqs>,
     /// The block of the unread index that is being filled, with its key. The last converted message
     /// was added to this block.
@@ -162,8 +163,7 @@ impl RowConverter {
         let hash = MessageIdHash::new(id, &convert::message_id(FIELD, message_id)?);
         let key = keys::message_ref(id, hash, DeviceId(u64::from_be_bytes(*device)));
         // Version 0.1 stored the seq, time and order number in every entry. The current format
-        // stores all three only for expired messages, so keep only the seq if the message has not
-        // expired.
+        // stores all three only for an expired message. For any other message, keep just the seq.
         let mut message_ref = row::decode_message_ref(value)?;
         if message_ref.seq() > self.expired_up_to(id) {
             message_ref = MessageRef::Stored(message_ref.seq());

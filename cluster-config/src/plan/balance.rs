@@ -42,8 +42,9 @@ pub(super) fn balance_voters(
         let shard = config.shards.get(group);
         shard.is_some_and(|shard| shard.moving.is_none() && !shard.is_pinned())
     };
-    // No balancing move has been planned yet, so if a group's desired voters differ from its
-    // current voters, the move is a required one.
+    // Separate the groups that must move from those that may. No balancing move has been planned
+    // yet. So if a group's desired voters already differ from its current voters, the group must
+    // move for another reason than balance.
     let (required, optional): (Vec<GroupId>, Vec<GroupId>) = desired
         .keys()
         .filter(|group| is_movable(group))
@@ -94,8 +95,9 @@ fn find_balancing_move(
                     && loads.zone_conflicts(&swapped(current, *out, *id))
                         <= loads.zone_conflicts(current)
             };
-            // Prefer a group that is going to move anyway. Next, prefer the largest group, because
-            // that leaves the fewest moves to make. Last, prefer a group that `out` does not lead.
+            // Choose the group by these preferences, in order: a group that is going to move
+            // anyway, then the largest group (which leaves the fewest moves to make), then a group
+            // that `out` does not lead.
             let moves = |group: &GroupId| to_set(config.replicas(*group)) != desired[group];
             let leads = |group: &GroupId| config.replicas(*group).first() == Some(out);
             let best = movable

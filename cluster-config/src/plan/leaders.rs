@@ -29,7 +29,7 @@ struct Leadership<'a> {
     other_halves: Vec<GroupId>,
 }
 
-/// One link of a chain: a shard and its new leader.
+/// One step in a chain of leadership transfers: a shard and its new leader.
 #[derive(Clone, Copy)]
 struct Transfer {
     group: GroupId,
@@ -45,8 +45,10 @@ struct Leaderships<'a> {
     totals: BTreeMap<NodeId, u128>,
 }
 
-/// Returns a leader for each shard that has `candidates`. A shard keeps its preferred leader unless
-/// that node is not a candidate, or a transfer improves the balance.
+/// Chooses a leader for each shard in `candidates`, from among that shard's candidate nodes.
+///
+/// A shard keeps its preferred leader, unless that node is not a candidate or a transfer improves
+/// the balance.
 pub(super) fn balance_by_slots(
     config: &ClusterConfig,
     candidates: &BTreeMap<GroupId, BTreeSet<NodeId>>,
@@ -136,9 +138,10 @@ impl<'a> Leaderships<'a> {
         })
     }
 
-    /// Finds a chain that begins with a shard that `from` leads and whose load is `first_load`.
+    /// Finds a chain of leadership transfers that lowers the load of node `from`. In the first
+    /// transfer, `from` gives away a shard whose load is `first_load`.
     ///
-    /// The search is breadth-first, so that few leaders change, and it tries to transfer each shard
+    /// The search is breadth-first, so that few leaders change. It tries to transfer each shard
     /// only once.
     fn find_chain_from(&self, from: NodeId, first_load: u128) -> Option<Vec<Transfer>> {
         let limit = self.load(from, 0, 0);

@@ -31,8 +31,8 @@ const REPLICAS_PER_NODE_MIN: usize = 4;
 /// While there are fewer than `REPLICAS_PER_NODE_MIN` replicas per node, the split threshold is
 /// divided by this number, so that shards are split sooner.
 const FEW_SHARDS_DIVISOR: u64 = 8;
-/// The most slots that a node may lead without causing a split, as a percentage of its fair share
-/// of the slots.
+/// A node may lead up to this percentage of its fair share of the slots. Leading more than that can
+/// cause a shard to be split.
 const LED_PERCENT_MAX: u64 = 125;
 /// No shard is split for balance once there are this many shards per node. The limit is needed
 /// because zones and weights can make a balance impossible, however narrow the shards are.
@@ -134,9 +134,9 @@ fn boundary_for_nodes(config: &ClusterConfig, shard: &Shard) -> Option<u16> {
         return None;
     }
     let widths = config.shards.values().filter(|it| !it.frozen).map(|it| it.slots.len());
-    // A shard counts as one of the widest if it has more than three quarters of the slots of the
-    // widest shard. That includes shards that differ from the widest by only one slot, and excludes
-    // a shard that was already halved.
+    // Split only one of the widest shards, meaning those with more than three quarters as many
+    // slots as the very widest. With this margin, a shard that is just one slot narrower still
+    // qualifies, but a shard that was already halved does not.
     let is_wide = shard.slots.len() * 4 > widths.max()? * 3;
     Some(shard.slots.start.midpoint(shard.slots.end)).filter(|at| is_wide && is_inside(shard, *at))
 }
@@ -154,12 +154,13 @@ fn boundary_by_load(config: &ClusterConfig, shard: &Shard) -> Option<u16> {
     (is_inside(shard, boundary) && (has_idle_thread || has_idle_node)).then_some(boundary)
 }
 
-/// Finds the node that leads the most slots. If that is too far above its fair share, returns a
-/// split that takes a third of the slots off the widest shard that the node leads.
+/// Returns a split that relieves the node that leads the most slots, if that node leads far more
+/// than its fair share. The split takes a third of the slots off the widest shard that the node
+/// leads.
 ///
-/// Splitting into halves would leave all shards about equally wide, and 24 equal shards, for
-/// example, cannot be spread evenly over 21 nodes. Unequal pieces can be combined in more ways, so
-/// fewer of them are needed.
+/// Splitting into halves would leave all shards about equally wide. Equal shards are hard to
+/// balance: for example, 24 of them cannot be spread evenly over 21 nodes. Shards of different
+/// widths can be combined in more ways, so fewer splits are needed.
 fn split_for_balance(
     config: &ClusterConfig,
     splittable: &[(&GroupId, &Shard)],
@@ -195,11 +196,11 @@ fn may_split_for_balance(config: &ClusterConfig) -> bool {
         && (nodes..nodes * SHARDS_PER_NODE_MAX).contains(&config.shards.len())
 }
 
-/// Returns whether the cluster still has the number of nodes that it was bootstrapped with, and the
-/// shards that were chosen for that number.
+/// Returns whether the cluster still has its initial layout: as many nodes as it was bootstrapped
+/// with, and the shards that were chosen for that many nodes.
 ///
-/// Replacing a node does not change the result. That keeps a replacement from causing a split,
-/// which could not be undone.
+/// Replacing a node does not change the result. Otherwise a replacement could cause a split, which
+/// cannot be undone.
 fn has_initial_layout(config: &ClusterConfig) -> bool {
     let widths = || config.shards.values().map(|shard| shard.slots.len());
     // The shards of a new cluster differ by at most one slot.
@@ -209,8 +210,8 @@ fn has_initial_layout(config: &ClusterConfig) -> bool {
     config.nodes.len() == config.bootstrap_nodes as usize && (has_first_nodes || are_equally_wide)
 }
 
-/// Returns the node that leads the most slots for its weight, if those slots exceed
-/// [`LED_PERCENT_MAX`] of its fair share.
+/// Returns the node that leads the most slots relative to its weight. Returns `None` unless that
+/// node leads more than [`LED_PERCENT_MAX`] percent of its fair share of the slots.
 ///
 /// Fair shares are divided only among the nodes that may lead some shard. For example, a node
 /// outside the leader zone gets no share.
@@ -229,8 +230,8 @@ fn most_overloaded_leader(config: &ClusterConfig) -> Option<NodeId> {
     percentages.max().filter(|(percent, _)| *percent > LED_PERCENT_MAX).map(|(_, id)| id)
 }
 
-/// Returns the shard's halves, if both its current size and the size that its last scan measured
-/// exceed `bytes`.
+/// Returns the shard's halves if the shard is larger than `bytes`. Both the shard's current size
+/// and the size that its last scan measured must exceed `bytes`.
 fn halves_if_above(shard: &Shard, bytes: u64) -> Option<Halves> {
     shard.size.halves.filter(|halves| halves.total_bytes().min(shard.size.bytes) > bytes)
 }

@@ -29,7 +29,7 @@ pub(super) struct NodeLoads<'a> {
 #[derive(Clone, Copy, Default)]
 struct Load {
     total: u128,
-    /// The part of `total` that is due to bytes, and so changes with time.
+    /// The part of `total` that comes from the size of the data, and so changes with time.
     of_bytes: u128,
 }
 
@@ -198,8 +198,9 @@ impl<'a> NodeLoads<'a> {
         })
     }
 
-    /// Removes the worst voter from `to`. Leaving and lost nodes go first, and the others are
-    /// ranked by the criteria of `best_candidate`.
+    /// Removes the worst voter from `to`. Leaving and lost nodes go first. The further criteria, in
+    /// order, are the most used zone, the highest weighted load and the highest id. Unlike
+    /// `best_candidate`, this ignores disk capacity.
     fn remove_worst(&self, to: &mut BTreeSet<NodeId>) {
         let worst = to.iter().copied().max_by_key(|id| {
             (!self.may_stay(*id), self.zone_peers(*id, to), self.load(*id, 0), *id)
@@ -208,7 +209,8 @@ impl<'a> NodeLoads<'a> {
         to.remove(&worst);
     }
 
-    /// Swaps voters out of shared zones while that improves zone diversity.
+    /// Replaces voters in `to` that share a zone with other voters, one at a time, as long as each
+    /// replacement reduces the number of zone conflicts.
     fn spread_over_zones(&self, to: &mut BTreeSet<NodeId>, shard_load: u128) {
         while let Some((out, id)) = self.best_swap(to, shard_load) {
             to.remove(&out);
@@ -253,9 +255,11 @@ impl<'a> NodeLoads<'a> {
     /// replica from `id`.
     ///
     /// The limit is the load of `id` minus a margin. Without the margin, a small change in shard
-    /// sizes could make the planner move the replica back. The margin is a fraction of the load
-    /// that depends on the shards' sizes in bytes. Small shards add nothing to it, because their
-    /// load does not depend on their size.
+    /// sizes could make the planner move the replica back.
+    ///
+    /// Part of a node's load comes from the sizes of its shards in bytes. The margin is that part
+    /// divided by `TOLERANCE_DIVISOR`. Small shards add nothing to the margin, because their load
+    /// does not depend on their size.
     pub(super) fn receiver_limit(&self, id: NodeId) -> u128 {
         let Load { total, of_bytes } = self.totals.get(&id).copied().unwrap_or_default();
         self.per_weight(id, total - of_bytes / u128::from(TOLERANCE_DIVISOR))

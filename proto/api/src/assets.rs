@@ -117,7 +117,7 @@ pub struct CreateUploadHeaders {
     pub upload_checksum: Option<String>,
 }
 
-/// The headers that append to a resumable upload.
+/// The headers of a request that appends data to a resumable upload.
 #[derive(Debug, Clone, IntoParams)]
 #[into_params(parameter_in = Header)]
 pub struct AppendUploadHeaders {

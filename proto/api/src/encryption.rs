@@ -57,8 +57,8 @@ pub struct Handshake {
     pub welcome: Base64,
     /// The MLS GroupInfo of the new epoch.
     pub group_info: Base64,
-    /// Identifies the membership that the sender knows: the number of the latest change of the
-    /// conversation that the sender has taken into account.
+    /// The number of the latest change of the conversation that the sender has taken into account.
+    /// It tells the cluster which list of members the sender knew.
     pub change: u64,
 }
 
@@ -81,7 +81,7 @@ pub struct KeyPackage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyPackageList {
-    /// One for each signed-in device that has uploaded one.
+    /// The key package of each signed-in device that has uploaded a key package.
     #[schema(max_items = 10)]
     pub key_packages: Vec<KeyPackage>,
 }

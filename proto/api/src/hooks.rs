@@ -87,8 +87,8 @@ pub struct HookMessage {
     pub backend: bool,
     /// The text, reaction or name; empty if there is none or it is encrypted.
     ///
-    /// All types of call use this one field. A content filter that checks it therefore also covers
-    /// types of call that the filter does not know.
+    /// All types of hook call use this one field. So a content filter that checks this field works
+    /// even for a type of call that the filter does not know.
     pub message_text: String,
     /// The id assigned by the sender; sends only.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -158,7 +158,8 @@ pub struct ImportCounts {
     pub messages: u64,
     /// The lines that had been imported before.
     pub skipped: u64,
-    /// The accounts that were suspended, whether new or not.
+    /// The number of accounts that the import suspended. It includes both new and existing
+    /// accounts.
     pub suspended: u64,
     /// The members that `members` lines added.
     pub added: u64,
@@ -185,8 +186,11 @@ impl ImportCounts {
     /// The most entries in [`Self::changed_lines`].
     pub const CHANGED_LINES_MAX: usize = 1000;
 
-    /// Counts line number `line`, which describes something that is already stored. It counts as
-    /// changed if a field differs, and otherwise as skipped.
+    /// Counts an import line that describes something that is already stored. `line` is the line's
+    /// number.
+    ///
+    /// If `different_field` names a field that differs from the stored value, the line counts as
+    /// changed. Otherwise it counts as skipped.
     pub fn count_existing(&mut self, line: u64, different_field: Option<&str>) {
         let Some(field) = different_field else {
             self.skipped += 1;

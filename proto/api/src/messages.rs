@@ -298,7 +298,7 @@ pub struct HistoryPage {
     #[serde(rename = "next_after_id", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<CanonicalId>)]
     pub next_after_id: Option<Option<CanonicalId>>,
-    /// The `before_id` of the previous page; null at the start.
+    /// Pass this as `before_id` to get the preceding page; null if there are no earlier messages.
     #[serde(rename = "next_before_id", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<CanonicalId>)]
     pub next_before_id: Option<Option<CanonicalId>>,
@@ -335,7 +335,7 @@ pub struct SearchPage {
     /// True if a large history is still being indexed. The page then has only the newest matches,
     /// and no `next_before`. Repeat the request: each request indexes more of the history.
     pub incomplete: bool,
-    /// When the search began; null if the page is `incomplete`.
+    /// The time at which the search began. Null if the page is `incomplete`.
     #[schema(required)]
     pub indexed_through: Option<DateTime>,
     /// Conversations that were not searched because they are end-to-end encrypted.

@@ -25,7 +25,9 @@ pub struct Problem {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub retry_after_ms: Option<u64>,
-    /// The limit or position that the request should have respected.
+    /// The limit or position that the request should have respected. For example, it is the next
+    /// order number for `out_of_order`, the last sequence for `beyond_end`, and the quota for
+    /// `quota_exceeded`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub expected: Option<u64>,

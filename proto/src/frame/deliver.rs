@@ -62,9 +62,9 @@ impl frames::Message {
         let mut salt = convert::salt_bytes(&message.body.salt);
         if let Some(edited) = patch.filter(|patch| patch.is_edited()) {
             edited.apply_to(&mut body);
-            // Omit the salt of an edited message. The reader gets the digest of the original body.
-            // With the salt too, they could recover the replaced text by testing guesses against
-            // that digest.
+            // Omit the salt of an edited message. The reader gets the digest of the original body,
+            // and a reader who also had the salt could recover the replaced text by testing guesses
+            // against that digest.
             salt = &[];
         }
         let (receiver, group) = match to {

@@ -7,7 +7,8 @@
 use bytes::Bytes;
 use prost::Message;
 
-/// The identifying fields of the frames that carry text written by a user.
+/// The ids in a `ClientFrame`. Only the kinds of frame that carry text written by a user are
+/// covered.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct RequestIds {
     /// Set if the frame is a `Send`.

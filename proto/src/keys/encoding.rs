@@ -36,8 +36,11 @@ pub(super) struct Layout {
 pub(super) enum Encoding {
     /// This many bytes.
     Fixed(usize),
-    /// A field of this many bytes, whose first bytes are a slot. If the field is the row's owner,
-    /// those bytes are omitted, because the key already starts with the same slot.
+    /// A field of this many bytes, whose first bytes hold a slot number.
+    ///
+    /// If this field is the row's owner (the conversation, user or asset that determines the row's
+    /// slot), the key already starts with the same slot. The field is then stored without those
+    /// first bytes.
     SlotPrefixed(usize),
     /// A string followed by a terminator. The terminator lets more fields follow, and ensures that
     /// no encoded string is a prefix of another.
@@ -131,7 +134,8 @@ impl KeyBuilder {
         Self { layout, key, next_field: 0 }
     }
 
-    /// Sets the key's slot explicitly. Appending the owner field also sets the slot.
+    /// Sets the key's slot explicitly. If the key has no fixed slot, its first field names the
+    /// row's owner, and appending that field also sets the slot.
     pub(super) fn in_slot(mut self, slot: u16) -> Self {
         self.key[..SLOT_LEN].copy_from_slice(&slot.to_be_bytes());
         self

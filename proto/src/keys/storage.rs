@@ -37,11 +37,12 @@ pub fn partition_len(key: &[u8]) -> usize {
     }
 }
 
-/// Returns the length of the prefix that `key` shares with the other rows that are read in the same
+/// Returns the length of the prefix that `key` shares with the other keys that are read in the same
 /// scan. The result for a key must never change.
 ///
-/// One such prefix covers one of the following: a conversation's state, its messages, its message
-/// ids, its changes, or a user's state.
+/// There is one such prefix for each user's state. A conversation has a separate prefix for each of
+/// these: its state, its messages, its message ids, its changes and its unread index. For all other
+/// keys, the result is `None`.
 pub fn prefix_len(key: &[u8]) -> Option<usize> {
     if has_kind_byte(
         key,
@@ -155,7 +156,9 @@ fn loses_a_reaction(old: &[u8], new: &[u8]) -> bool {
     !old.reactions.iter().all(|reaction| kept.any(|other| other == reaction))
 }
 
-/// Returns whether a row is deleted, cannot be decoded, or changes in the part that `content` selects.
+/// Returns whether the part of a row that `content` selects differs between the `old` and the `new`
+/// value. Also returns true if the row is deleted (`new` is `None`), or if either value cannot be
+/// decoded.
 fn differs_in<R: Message + Default, C: PartialEq>(
     old: &[u8],
     new: Option<&[u8]>,

@@ -153,7 +153,7 @@ codes! {
     TooManyRegistrations = "too_many_registrations", 422, false, "Too many registrations";
     /// The user has reached the conversation limit, which is `expected`.
     TooManyConversations = "too_many_conversations", 422, false, "Too many conversations";
-    /// The message has reached the limit on users who react to it, which is `expected`.
+    /// The message has reached the limit on users who react to it. `expected` holds the limit.
     TooManyReactions = "too_many_reactions", 422, false, "Too many reactions";
     /// The message has reached the edit limit, which is `expected`.
     TooManyEdits = "too_many_edits", 422, false, "Too many edits";
@@ -161,11 +161,12 @@ codes! {
     TooManyPins = "too_many_pins", 422, false, "Too many pinned messages";
     /// The message exceeds the mention limit, which is `expected`.
     TooManyMentions = "too_many_mentions", 422, false, "Too many mentions";
-    /// The user has reached the limit on blocked users, which is `expected`.
+    /// The user has reached the limit on blocked users. The `expected` field gives the limit.
     TooManyBlocks = "too_many_blocks", 422, false, "Too many blocked users";
-    /// The user has reached the limit on open reports, which is `expected`.
+    /// The user has reached the limit on open reports. The `expected` field gives the limit.
     TooManyReports = "too_many_reports", 422, false, "Too many open reports";
-    /// The inviter has reached the limit on revoked invitations to one group, which is `expected`.
+    /// The inviter has reached the limit on revoked invitations to one group. `expected` holds the
+    /// limit.
     TooManyRevocations = "too_many_revocations", 422, false, "Too many revoked invitations";
     /// The asset has reached the limit on conversations that it is shared with, which is
     /// `expected`.

@@ -52,9 +52,9 @@ impl From<&Refusal> for ProblemCode {
             Refusal::NoSuchDevice => ProblemCode::NoSuchDevice,
             Refusal::StaleRefresh => ProblemCode::StaleRefresh,
             Refusal::NoSuchAsset | Refusal::NoKeyBackup => ProblemCode::NotFound,
-            // `StaleGrant` is reported as an inaccessible asset, because the callers that use this
-            // mapping for it cannot retry. A session is not among them: it turns `StaleGrant` into
-            // a retryable error itself.
+            // Callers that pass `StaleGrant` to this mapping cannot retry, so it is reported as an
+            // inaccessible asset. A session does not pass `StaleGrant` here: it turns that refusal
+            // into a retryable error itself.
             Refusal::AssetNotAccessible | Refusal::StaleGrant => ProblemCode::AssetNotAccessible,
             Refusal::TooManyGrants { .. } => ProblemCode::TooManyGrants,
             Refusal::QuotaExceeded { .. } => ProblemCode::QuotaExceeded,

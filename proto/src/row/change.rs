@@ -11,13 +11,13 @@ use prost::Message as _;
 use crate::keys::EditableField;
 use crate::{DecodeError, change, convert, frames, rows};
 
-/// Where to find the text for an edit that left the message's text unchanged. Such an edit does not
-/// store the text again.
+/// Where the text of an edit is stored, if the edit did not change the message's text. Such an edit
+/// refers to the earlier text instead of storing a second copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TextSource {
     /// The message as it was sent.
     Message,
-    /// This earlier edit, which has its own text.
+    /// The earlier edit with this change number, which stores the text itself.
     Edit(ChangeNumber),
 }
 

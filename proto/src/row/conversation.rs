@@ -159,7 +159,7 @@ pub fn decode_retention(bytes: &[u8]) -> Result<Retention, DecodeError> {
 pub struct GroupInfo {
     /// The epoch that `info` describes.
     pub epoch: Epoch,
-    /// The seq of the handshake that produced it.
+    /// The seq of the handshake that produced this group info.
     pub seq: Seq,
     /// The MLS `GroupInfo`, including the ratchet tree.
     #[serde(with = "serde_bytes_field")]

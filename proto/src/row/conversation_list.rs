@@ -196,7 +196,8 @@ pub(crate) fn list_start_from_wire(start: &rows::ListStart) -> Result<ListStart,
     Ok(ListStart { is_only_device: start.is_only_device, deferred_slots })
 }
 
-/// Encodes the members of a conversation whose list entries may be dormant.
+/// Encodes the set of a conversation's members whose list entries for that conversation may be
+/// dormant.
 pub fn encode_dormant_members(members: &BTreeSet<UserHash>) -> Bytes {
     let hashes = members.iter().flat_map(|member| member.to_bytes()).collect();
     rows::DormantMembers { hashes }.encode_to_vec().into()

@@ -98,7 +98,8 @@ pub fn decode_message_ref(bytes: &[u8]) -> Result<MessageRef, DecodeError> {
     })
 }
 
-/// Encodes the hash chain after a conversation's last expired message.
+/// Encodes a chain checkpoint: the value of the hash chain at a conversation's last expired
+/// message.
 pub fn encode_chain_checkpoint(chain: &Chain) -> Bytes {
     Bytes::copy_from_slice(&chain.0)
 }

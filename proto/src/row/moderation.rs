@@ -68,7 +68,7 @@ pub fn encode_departure(&Departure { left, removed, banned }: &Departure) -> Byt
     rows::Departure { left, removed: removed.0, banned }.encode_to_vec().into()
 }
 
-/// Decodes a departure.
+/// Decodes a departure, which records why a user is not a member of a group.
 ///
 /// # Errors
 /// [`DecodeError`] if the row is malformed.

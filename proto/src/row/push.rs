@@ -64,7 +64,8 @@ pub fn encode_push_registration(registration: &PushRegistration) -> Bytes {
     row.encode_to_vec().into()
 }
 
-/// Decodes a push registration. Its notifications, marks and dead letters are left empty.
+/// Decodes a push registration. Its notifications, push marks and dead letters are stored in other
+/// rows, and are left empty.
 ///
 /// # Errors
 /// [`DecodeError`] naming the invalid field.

@@ -23,7 +23,7 @@ pub struct CertificateList {
 pub struct NodeCertificate {
     /// The node's id.
     pub node: u64,
-    /// Whether the responding node can reach it.
+    /// Whether the node that sends this response can reach the listed node.
     pub alive: bool,
     /// The generation of the CA that issued the certificate.
     pub ca_generation: Option<u32>,

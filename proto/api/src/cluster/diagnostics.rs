@@ -49,7 +49,7 @@ pub struct DeadLetterList {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeadLetterInfo {
-    /// The id with which to retry or discard it.
+    /// The id with which to retry or discard the dead letter.
     pub id: String,
     /// The kind of push target, such as `webhook`.
     pub kind: String,

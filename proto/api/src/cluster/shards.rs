@@ -63,7 +63,7 @@ pub struct ShardInfo {
 pub struct ReplicaLag {
     /// The replica's node.
     pub node: u64,
-    /// The number of log entries that it lacks.
+    /// The number of log entries that the replica lacks.
     pub entries: u64,
 }
 
@@ -290,6 +290,6 @@ pub enum RepairedShardSource {
     Replica,
     /// A backup and its log archive.
     Backup,
-    /// Nothing: the shard's users and conversations are lost.
+    /// The shard restarts empty. Its users and conversations are lost.
     Empty,
 }

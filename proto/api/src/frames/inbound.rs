@@ -60,7 +60,7 @@ pub struct TypingRequest {
 pub enum TypingTarget {
     /// Given by its id.
     Conversation(ConversationId),
-    /// Given by a user or group, as for a message.
+    /// Given by the name of a user or group, in the same way as the recipient of a message.
     Recipient(Recipient),
 }
 
@@ -110,8 +110,8 @@ fn keep_custom_text(frame: &str, fields: &mut Map<String, Value>) {
 /// Parses the fields of a frame other than its token.
 fn parse_content(mut fields: Map<String, Value>) -> Result<InboundFrame, JsonError> {
     let connection_id = item::take_string(&mut fields, "connection_id")?;
-    // Ignore an empty `payload` if the frame has other content, such as `changes`. A node includes
-    // an empty `payload` in its own frames of those kinds, so a client may do the same.
+    // Ignore an empty `payload` if the frame has other content, such as `changes`. When a node
+    // sends a frame with such content, it includes an empty `payload`, so a client may do the same.
     let has_items = match fields.get("payload") {
         Some(Value::Array(items)) => !items.is_empty(),
         payload => payload.is_some(),

@@ -279,8 +279,10 @@ fn take_reference(
     }
 }
 
-/// Removes and parses the field `custom`. Its value is a string that holds the field's original
-/// JSON text, which was put there when the frame or request was parsed.
+/// Removes the field `custom` from `fields` and parses it.
+///
+/// The value here is a string. When the frame or request was parsed, the field's value was replaced
+/// by its original JSON text.
 fn take_custom(fields: &mut Map<String, Value>) -> Result<Option<chat::CustomData>, JsonError> {
     let custom = take_string(fields, "custom")?.map(|text| chat::CustomData::parse(&text));
     custom.transpose().map_err(|error| JsonError::new("custom", error.to_string()))

@@ -506,7 +506,8 @@ pub struct HeadsFrame {
 }
 
 impl HeadsFrame {
-    /// Returns the frame for these conversations, each with the last message that is skipped.
+    /// Returns the frame for `heads`. Each head is a conversation with the seq of its last skipped
+    /// message.
     pub fn new(connection_id: &str, heads: &[(chat::ConversationId, chat::Seq)]) -> Self {
         let heads = heads.iter().map(|(id, seq)| ConversationHead {
             conversation_id: (*id).into(),
@@ -525,7 +526,7 @@ impl HeadsFrame {
 #[serde(rename_all = "camelCase")]
 struct ConversationHead {
     conversation_id: ConversationId,
-    /// The connection receives the messages after this one.
+    /// The seq after which delivery starts: the connection receives only the later messages.
     last_sequence: u64,
 }
 
@@ -537,7 +538,9 @@ pub struct ListChangedFrame {
     /// Always empty.
     #[schema(max_items = 0)]
     payload: Vec<Value>,
-    /// Empty if the node may have missed some of these changes. The client should then request the
+    /// The conversation whose flags have changed, with its new flags.
+    ///
+    /// Empty if the node may have missed some flag changes. The client should then request the
     /// changes of its conversation list.
     #[serde(rename = "listChanged")]
     #[schema(max_items = 1)]
