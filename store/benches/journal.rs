@@ -107,7 +107,7 @@ fn large_journal_dir() -> &'static tempfile::TempDir {
     })
 }
 
-/// Recovery reads and verifies every byte.
+/// Measures the recovery of a large journal. Recovery reads and verifies every byte.
 #[divan::bench(sample_count = 5, sample_size = 1)]
 fn reopen_a_million_entries(bencher: divan::Bencher<'_, '_>) {
     let dir = large_journal_dir();

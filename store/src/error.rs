@@ -102,7 +102,7 @@ pub enum StoreError {
          configuration"
     )]
     WrongIdentity {
-        /// The file whose header has the other identity.
+        /// The file whose header names another node or cluster.
         file: String,
     },
     /// An earlier write or fsync failed in this process. Nothing more is written or acknowledged

@@ -373,8 +373,9 @@ impl Journal {
 
     /// Marks segment `number` as corrupt. Nothing more is written to it or to older segments.
     ///
-    /// Once none of these segments has live entries, the corrupt segment's file is quarantined
-    /// instead of recycled. To get there, the caller must purge the groups' logs.
+    /// The caller must then purge the groups' logs, so that the corrupt segment and the older ones
+    /// have no live entries. Once that is the case, the corrupt segment's file is quarantined
+    /// instead of recycled.
     pub fn quarantine_segment(&self, number: u32) {
         self.inner.shared.segments.mark_damaged(number);
     }
@@ -388,9 +389,9 @@ impl Journal {
     /// Retires all journal files up to at least `segment`, so that they get deleted. This includes
     /// recycled files, which may still contain purged entries.
     ///
-    /// The call does not block. It only advances the retirement, so the caller must repeat it. Once
-    /// it returns [`RetirementState::Closed`], the caller must purge each group's log to its end. A
-    /// restart cancels the retirement.
+    /// The call does not block. It takes the retirement one step further and returns its state, so
+    /// the caller must call it repeatedly. Once the state is [`RetirementState::Closed`], the
+    /// caller must purge each group's log to its end. A restart cancels the retirement.
     #[must_use]
     pub fn retire(&self, segment: u32) -> RetirementState {
         maintenance::retire(&self.inner.shared, segment)

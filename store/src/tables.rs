@@ -263,8 +263,8 @@ pub trait Tables: Send + Sync + 'static {
     /// As [`Tables::get`].
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError>;
 
-    /// Returns a checkpoint: a snapshot of `ranges` that can also report the size and checksum of
-    /// its rows (their summaries) and list which rows have changed.
+    /// Returns a checkpoint, which is a snapshot of `ranges`. A checkpoint can also report
+    /// summaries (the size and checksum of its rows), and list which rows have changed.
     ///
     /// Returns `None` if the engine tracks neither summaries nor changes.
     ///

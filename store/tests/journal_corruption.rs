@@ -74,10 +74,11 @@ fn bit_flip_in_last_batch_truncates_only_that_batch() {
     assert_eq!(state(&open(disk).expect("opens"), 0).last.map(|last| last.term), Some(2));
 }
 
-/// Writes a journal with two groups. Its last batch has one entry of `payload_bytes`, and begins
-/// `shift` bytes later than it otherwise would.
+/// Writes a journal with two groups. The last batch has one entry with a payload of
+/// `payload_bytes`. The batch before it has a payload of `shift` bytes, so `shift` controls where
+/// the last batch begins.
 ///
-/// Returns the disk, the segment's name and the range of that batch.
+/// Returns the disk, the segment's name and the byte range of the last batch.
 fn with_last_batch(shift: usize, payload_bytes: usize) -> (MemoryDisk, String, Range<usize>) {
     let disk = MemoryDisk::default();
     let journal = open(disk.clone()).expect("opens");

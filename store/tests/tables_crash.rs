@@ -17,8 +17,8 @@ use crate::tables::{EngineVariant, full_range};
 use bytes::Bytes;
 use store::{Batch, Direction, Engine, Row, StoreError, Tables};
 
-/// Environment variable with the child's arguments: engine, `sealed` or `plain`, `honest` or
-/// `lying` (whether it really flushes), and directory.
+/// The environment variable that passes four arguments to the child process: the engine, `sealed`
+/// or `plain`, `honest` or `lying`, and the directory. A `lying` child does not really flush.
 const CHILD_ENV: &str = "TABLES_CRASH_CHILD";
 const KILLS: u64 = 30;
 const POWER_CUTS: u64 = 12;
@@ -317,12 +317,12 @@ fn lsm_keeps_flushed_batches_when_power_fails() {
     assert!(violations.is_empty(), "{violations:?}");
 }
 
-/// Checks that sled never shows a state that never existed after a power cut.
+/// Checks that after a power cut, sled never shows a state that did not exist before the cut.
 ///
 /// Sled reuses space in its file before the replacement data is durable, which no extra fsync can
-/// fix. About one power cut in a hundred leaves it corrupt or rolled back. It must then either
-/// report an error or show an older state. A node detects an older state at startup if its log was
-/// purged beyond the applied index.
+/// fix. About one power cut in a hundred leaves the database corrupt or rolled back. Sled must then
+/// either report an error or show an older state. A node detects an older state at startup if its
+/// log was purged beyond that state's applied index.
 #[test]
 fn sled_never_shows_an_invalid_state_when_power_fails() {
     let Some(violations) = cut_power_repeatedly(SLED, true) else { return };

@@ -140,7 +140,8 @@ impl SegmentCodec {
         self.write_at(file, offset, &self.associated_data(index, role), plaintext)
     }
 
-    /// Writes the tail of a paused write as the only content of `file`.
+    /// Writes the tail (the unfinished last segment) of a paused write as the only content of
+    /// `file`.
     pub(super) fn write_tail(
         &self,
         file: &dyn DiskFile,

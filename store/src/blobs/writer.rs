@@ -154,8 +154,8 @@ impl BlobWriter {
         };
         let file_len = usize::try_from(file.len().map_err(failed)?).unwrap_or(usize::MAX);
         let length = file_len.saturating_sub(self.codec.overhead()).min(SEGMENT_BYTES);
-        // The tail file may be left over from an earlier pause. Its tag or checksum covers its
-        // segment index, so such a stale tail fails verification and is treated as empty.
+        // The tail file may be a stale one from an earlier pause. A tail's tag or checksum covers
+        // its segment index, so a stale tail fails verification and is treated as empty.
         Ok(self.codec.read_tail(&*file, self.segments, length).unwrap_or_default())
     }
 

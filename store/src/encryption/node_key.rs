@@ -136,7 +136,7 @@ mod tests {
         assert!(killed.is_err() && !path.exists(), "the key file is created atomically");
         let first =
             NodeKey::load_or_create(&path, &SystemEntropy).expect("the next start creates it");
-        // If two processes race to create the key, both end up with the winner's.
+        // If two processes race to create the key, both end up with the key of the one that won.
         create_key_file(&path, &SystemEntropy).expect("losing the race is not an error");
         assert_eq!(NodeKey::load(&path).expect("found").bytes(), first.bytes());
         let file_count = std::fs::read_dir(dir.path()).expect("readable").count();

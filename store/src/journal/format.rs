@@ -243,7 +243,7 @@ pub(crate) enum RecordKind {
     Purge = 5,
     /// The state of one group at the start of a segment.
     Checkpoint = 6,
-    /// Segments before `index` are no longer needed.
+    /// The segments whose number is below the record's `index` are no longer needed.
     Dropped = 7,
     /// A copy of an older entry, written so that the original's segment can be removed.
     Moved = 8,

@@ -73,8 +73,8 @@ impl Group {
             };
             let is_current = match kind {
                 RecordKind::Entry => slot.generation == generation && !slot.location.is_known(),
-                // A `Moved` record is a copy of an entry. Use its location only if the entry was
-                // not replaced after it was copied.
+                // A `Moved` record is a copy of an entry. If the entry has been replaced since the
+                // copy was made, the copy is out of date, so ignore its location.
                 RecordKind::Moved => slot.generation <= generation && slot.location.is_known(),
                 _ => false,
             };
@@ -156,9 +156,9 @@ impl LogIndex {
             self.cache_bytes -= self.cache.pop_front().map_or(0, |payload| payload.len());
         }
         if self.slots.len() > entry_count {
-            // Entries are being truncated, and the writer may not have published their locations
-            // yet. Start a new generation, so that those locations are not attached to new entries
-            // with the same indexes.
+            // Entries are being truncated. The writer may still publish their locations on disk
+            // later, when new entries already have the same indexes. Start a new generation, so
+            // that those outdated locations are not attached to the new entries.
             self.generation += 1;
         }
         while self.slots.len() > entry_count {

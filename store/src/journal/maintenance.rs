@@ -39,8 +39,8 @@ enum MaintenanceTask {
     Remove(u32),
     /// Copy the live entries of this segment forward.
     Relocate(u32),
-    /// Retire all segments (mark them for deletion). Does nothing if the given segment is already
-    /// retired.
+    /// Retire all segments, which marks them for deletion. The value is the segment whose
+    /// retirement was requested. If that segment is already retired, the task does nothing.
     Retire(u32),
     /// Measure the latency of a slow, idle disk.
     ProbeDisk,
@@ -63,7 +63,7 @@ pub(crate) struct MaintenanceQueue {
     /// Set from the time a `Dropped` record is queued until the segments that it names have been
     /// removed.
     dropping: AtomicBool,
-    /// Set only while the files are being removed.
+    /// Set only while the files of dropped segments are being removed from the disk.
     unlinking: AtomicBool,
     relocating: AtomicBool,
 }
@@ -233,8 +233,9 @@ pub(crate) fn retire(shared: &Arc<JournalShared>, segment: u32) -> RetirementSta
     state
 }
 
-/// Records in `copies` consecutive batches that the segments before `oldest` are not needed, and
-/// then has them removed.
+/// Writes a journal record which says that the segments before `oldest` are no longer needed. The
+/// record is written `copies` times, each in its own batch. After the last copy, a task to remove
+/// those segments is queued.
 fn write_drop_record(shared: &Arc<JournalShared>, oldest: u32, copies: u32) {
     let position = LogPosition { term: 0, node: 0, index: u64::from(oldest) };
     let record = EncodedRecord::new(
@@ -271,7 +272,8 @@ pub(crate) fn remove_marker_when_durable(shared: &Arc<JournalShared>, group: u32
     shared.drive();
 }
 
-/// Copies up to [`RELOCATE_BYTES_MAX`] of the live entries of `segment` to the end of the journal.
+/// Copies live entries of `segment` to the end of the journal. Stops once it has copied
+/// [`RELOCATE_BYTES_MAX`] bytes; the last entry may take the total over that limit.
 fn relocate_entries(shared: &Arc<JournalShared>, segment: u32) -> Result<(), StoreError> {
     let groups: Vec<_> = shared.groups.lock().values().cloned().collect();
     let mut budget = if shared.segments.is_retired(segment) { 0 } else { RELOCATE_BYTES_MAX };

@@ -74,8 +74,9 @@ pub(crate) fn recover(
     reader.verify_complete(writer.oldest_segment)?;
     report_cut(&reader, &writer, &suspects)?;
     resync_tail(&*disk, config, &reader, &writer)?;
-    // Up to two empty segments may follow the active one. Delete the second. Otherwise it would
-    // become `files.prepared` below, and the writer would skip the first.
+    // Up to two empty segments may follow the active one. Delete the second, if there is one. The
+    // code below takes the last segment as `files.prepared`, the writer's next segment, so the
+    // writer would otherwise skip the first empty segment.
     for number in files.by_number.split_off(&(writer.active.number + 2)).into_keys() {
         let name = segment_name(number);
         disk.remove(&name).map_err(|error| StoreError::io_during("remove", &name, &error))?;
@@ -301,8 +302,9 @@ impl RecoveryReader {
             read_segment_bytes(segment, &mut bytes)?;
             let mut scan = SegmentScanner::new(&bytes, segment.salt, self.last_batch);
             if !sealed {
-                // The previous segment is not sealed, so this segment should be preallocated and
-                // still empty. If it contains a batch, the previous segment must have lost batches.
+                // The previous segment is not sealed, so the writer has not moved on to this
+                // segment. It should be preallocated and still empty. If it does contain a batch,
+                // the end of the previous segment, with its seal, has been lost.
                 if let Some(found) = scan.find_later_batch(SEGMENT_HEADER_BYTES) {
                     let (previous, end) =
                         write_position.as_ref().expect("an unsealed segment was read");
@@ -525,7 +527,8 @@ mod tests {
         let config = JournalConfig::new([7; 16]);
         let recover = || recover(Arc::clone(&disk) as Arc<dyn Disk>, &config);
         let initial = recover().expect("an empty directory");
-        // Power fails before the first segment is sealed.
+        // Create the next two segments, and then simulate a power failure before the first segment
+        // is sealed.
         initial.segments.take_next().expect("created on demand");
         initial.segments.prepare().expect("preallocated after it");
         drop(initial);

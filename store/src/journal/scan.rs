@@ -149,8 +149,9 @@ impl<'a> SegmentScanner<'a> {
         }
         let end = match BatchHeader::decode(self.segment, self.salt, self.offset) {
             Some((header, _)) => self.offset + header.bytes as usize,
-            // The batch header is invalid, so the batch's length is unknown. Only a sector that the
-            // header itself extends into is certain to belong to the batch, so check only that one.
+            // The batch header is invalid, so the batch's length is unknown. But the header extends
+            // into the second sector, so that sector certainly belongs to the batch. Check only
+            // that sector.
             None if self.offset + BATCH_HEADER_BYTES > second_sector => {
                 second_sector + SECTOR_BYTES
             }

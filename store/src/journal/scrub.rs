@@ -33,7 +33,7 @@ impl DurablePosition {
 /// Where a segment's valid batches must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ExpectedEnd {
-    /// With a batch that seals the segment.
+    /// The valid batches must end with a batch that seals the segment.
     Sealed,
     /// At this offset.
     At(usize),

@@ -30,7 +30,8 @@ const STUCK_CHECKS: u32 = 10;
 const STALLED_CHECKS: u32 = 30;
 /// How long latency must stay low before a slow disk counts as healthy.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(30);
-/// Upper bound for the recovery period as relapses double it.
+/// The longest recovery period. Each relapse (see `RELAPSE_WINDOW`) doubles the period, up to this
+/// value.
 const RECOVERY_PERIOD_MAX: Duration = Duration::from_secs(480);
 /// Becoming slow within this time after recovering counts as a relapse.
 const RELAPSE_WINDOW: Duration = Duration::from_secs(600);
@@ -63,8 +64,11 @@ struct DetectorState {
     /// The time since which the latency has been low again. Only set while the disk still counts as
     /// slow.
     healthy_since: Option<Duration>,
-    /// The time at which the disk last became slow or recovered, and how long its latency had to
-    /// stay low to recover from that slow period. A relapse doubles the second value.
+    /// Two values that describe the last slow period:
+    ///
+    /// 1. The time at which the disk last became slow or recovered.
+    /// 2. How long the latency must stay low for the disk to count as recovered. This doubles if
+    ///    the disk relapses.
     last_slow_period: Option<(Duration, Duration)>,
 }
 

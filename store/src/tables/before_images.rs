@@ -18,7 +18,8 @@ use parking_lot::Mutex;
 use super::{Batch, Direction, KeyRange, Row, RowView, successor_key};
 use crate::StoreError;
 
-/// Rows that a view reads at a time while blocking writers: about 100 microseconds of work.
+/// The number of rows that a view reads in one step. Writers are blocked during a step, which takes
+/// about 100 microseconds.
 const CHUNK_ROWS: usize = 256;
 
 /// Access to the engine's current rows.
@@ -48,7 +49,7 @@ struct UnreadRange {
 }
 
 struct UnreadState {
-    /// The view has already read all keys below this.
+    /// The view has already read all keys that sort before this key.
     from: Bytes,
     /// Original values of the unread rows that changed since the view was opened. `None` means that
     /// the row did not exist.

@@ -44,8 +44,9 @@ const ARENA_BLOCK_BYTES: usize = 64 << 10;
 const ROW_OVERHEAD_BYTES: usize = 96;
 /// How many times a scan is tried without blocking writers.
 ///
-/// An attempt fails only if a drain starts during it. That is rare: even a busy node drains about
-/// once per second, and a scan takes a millisecond unless the disk is slow.
+/// An attempt fails only if the buffer starts to drain into the engine during the attempt. That is
+/// rare: even a busy node drains only about once per second, and a scan takes a millisecond unless
+/// the disk is slow.
 const OPTIMISTIC_SCANS_MAX: usize = 3;
 
 /// A scan that passes this many buffered deletes triggers a drain, because only the engine can skip
@@ -141,8 +142,9 @@ struct WriteBuffer {
     /// Rows that are being written to the engine or are waiting for that, oldest layer first. A
     /// layer stays in this queue until its rows are visible in the engine.
     sealed: VecDeque<SealedLayer>,
-    /// Suspends the engine's pacing for the rest of a drain. It is set if `active` is already half
-    /// full again while the drain is still running.
+    /// While this is set, the engine writes at full speed instead of pacing its writes. It is set
+    /// for the rest of a drain if `active` becomes half full again while that drain is still
+    /// running.
     hurry: Option<Hurry>,
     /// Number of drains started.
     drain_count: u64,
@@ -388,7 +390,8 @@ impl WriteBuffer {
         }
     }
 
-    /// Fails all later writes, and the checkpoints that are waiting.
+    /// Marks the buffer as failed. All later writes fail, and so do the checkpoints that are
+    /// waiting.
     fn poison(&mut self, error: &StoreError) {
         self.poisoned = Some(error.to_string());
         self.sealed.iter_mut().for_each(|layer| layer.request = None);
@@ -526,7 +529,8 @@ impl<T: Tables> Tables for BufferedTables<T> {
                 return Ok(rows);
             }
         }
-        // Fall back to holding the lock, which keeps rows from moving between layers.
+        // Every optimistic scan was disturbed by a drain. Fall back to scanning while holding the
+        // lock, which keeps rows from moving between layers.
         let buffer = self.shared.buffer.read();
         let changes = buffer.changes_in(&range, direction, rows_max);
         self.shared.scan_merged(changes, &range, direction, rows_max)
@@ -603,8 +607,9 @@ impl<T: Tables> Tables for BufferedTables<T> {
     }
 
     fn would_block(&self) -> bool {
-        // Writers block at twice `drain_bytes`, but return true at 1.5 times that size already. The
-        // margin between the two is larger than one shard's batch.
+        // Writers actually block when the buffer reaches twice `drain_bytes`. Report it earlier, at
+        // 1.5 times `drain_bytes`. The margin between the two sizes is larger than one shard's
+        // batch.
         self.shared.buffer.read().bytes >= self.shared.drain_bytes * 3 / 2
     }
 

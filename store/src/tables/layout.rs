@@ -14,8 +14,8 @@ const PARTITION_BYTES_MAX: usize = 7;
 /// The results of `partition_len` and `prefix_len` are stored, so they must never change for a key.
 #[derive(Clone, Copy, Debug)]
 pub struct RowLayout {
-    /// How many leading bytes identify the key's [`Partition`], 1 to 7. It must be the same for all
-    /// keys that start with those bytes.
+    /// Returns how many leading bytes of a key identify its [`Partition`], from 1 to 7. The result
+    /// must be the same for all keys that start with those bytes.
     pub partition_len: fn(&[u8]) -> usize,
     /// The length of a key prefix that this row shares with the rows that are scanned together with
     /// it, or `None` if it has no such prefix.
@@ -29,9 +29,9 @@ pub struct RowLayout {
     pub erases: fn(&Overwrite<'_>) -> bool,
     /// Whether the key itself must be erased from the disk when its row is deleted.
     ///
-    /// When the engine lists the rows that have changed, it cannot report such a deletion by naming
-    /// the key. Instead, it lists all remaining rows whose keys have the same partition and the
-    /// same byte after the partition's prefix.
+    /// When the engine lists the changed rows, it cannot name such a key to report the deletion.
+    /// Instead, it lists all remaining rows near the key: those in the same partition whose keys
+    /// have the same first byte after the partition's prefix.
     pub is_key_private: fn(&[u8]) -> bool,
     /// Whether this is a *history* row: part of the bulk of the data, which rarely changes, such as
     /// a message.

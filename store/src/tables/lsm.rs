@@ -70,12 +70,16 @@ use crate::{Entropy as _, StoreError, SystemEntropy};
 /// writer performs merge steps itself before it adds another run.
 const RUNS_MAX: usize = 40;
 
-/// With fewer runs than this, merging is throttled: it pauses for at least as long as it works.
+/// While there are fewer runs than this, merging is throttled, so that it spends at least as much
+/// time pausing as working.
 ///
-/// A merge pauses during a step as the [`Pacer`] dictates, and again after the step if those pauses
-/// were too short. The rewriting of files with erased content always pauses after each step, for as
-/// long as the step took. So neither kind of work takes more than half of a core, or of the disk's
-/// time, away from requests.
+/// During a step, a merge pauses as the [`Pacer`] dictates. If those pauses were too short, it
+/// pauses again after the step.
+///
+/// The rewriting of files with erased content is always throttled. It pauses after each step, for
+/// as long as the step took.
+///
+/// As a result, neither kind of work uses more than half of a core, or half of the disk's time.
 const RUNS_UNHURRIED_MAX: usize = 28;
 /// The manifest is saved after this many steps of compaction. The input files of those steps stay
 /// on disk until it is saved.
@@ -290,8 +294,9 @@ impl Tree {
         self.commit_generation(&mut writer, next)
     }
 
-    /// Scans `range` up to its first lost range. Fails if the scan would have to continue into the
-    /// lost range.
+    /// Returns up to `rows_max` rows of `range`. The scan stops where it meets a lost range, which
+    /// is a range of keys that damage has made unreadable. If the scan has fewer than `rows_max`
+    /// rows at that point, it fails.
     fn scan(
         &self,
         mut range: KeyRange,
@@ -428,9 +433,9 @@ impl Tree {
     fn merge_until_closed(&self, woken: &Receiver<()>) {
         let mut pause = IDLE_INTERVAL;
         let (disk, pacer) = (&self.storage.disk, &self.storage.pacer);
-        // A `Hurry` guard turns off pacing. While merging is behind, `hurry` keeps that guard
-        // between steps too. Otherwise a batch written between two steps would be paced while it
-        // holds the writer's lock, and would delay the next step.
+        // A `Hurry` guard turns off pacing. While merging is behind, the variable `hurry` holds
+        // such a guard between the merge steps too. Without it, a batch that is written between two
+        // steps would be paced while it holds the writer's lock, and so would delay the next step.
         let mut hurry;
         while woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
             let (started, rested_before) = (disk.now(), pacer.time_rested());
@@ -460,7 +465,8 @@ impl Tree {
         }
     }
 
-    /// Does some of the work of [`Self::merge_until_closed`], on a disk that has no threads.
+    /// Performs up to `steps_max` merge steps on the calling thread. This takes the place of
+    /// [`Self::merge_until_closed`] on a disk that cannot start threads.
     fn merge_inline(&self, steps_max: usize) {
         for _ in 0..steps_max {
             match self.merge_if_space_allows() {
@@ -483,7 +489,8 @@ impl Tree {
             if !old.iter().any(|id| writer.file_set.contains(*id)) {
                 return self.storage.sync_dir().inspect_err(|error| self.record_failure(error));
             }
-            // Without threads, no reader can finish while this call waits.
+            // If the disk runs without threads, no reader of the old files can finish while this
+            // call waits, so waiting is pointless.
             if self.storage.disk.execution_mode() != ExecutionMode::Threads {
                 break;
             }
@@ -497,16 +504,19 @@ impl Tree {
     }
 }
 
-/// Reads the vital rows from the table files. This is needed for a manifest of version 0.2, which
-/// has no copy of them.
+/// Reads the vital rows, without which the node cannot even start a repair, from the table files.
+///
+/// The manifest normally has a copy of these rows. This function is needed for a manifest of
+/// version 0.2, which has none.
 fn read_vital_rows(
     storage: &Storage,
     manifest: &Manifest,
 ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StoreError> {
     let mut rows = BTreeMap::new();
     let is_vital = |partition: &&Partition| (storage.layout.is_vital)(partition.prefix());
-    // Report damage to a vital row as corruption, just like damage to the manifest. The manifest
-    // has no copy of these rows yet, so the table files hold the only one.
+    // A vital row is one without which the node cannot even start a repair. This manifest has no
+    // copy of the vital rows yet, so the table files hold the only copy. Damage to them is
+    // therefore reported as corruption, just like damage to the manifest.
     let unrecoverable = |error| match error {
         StoreError::Damaged { file, detail } => StoreError::corrupt(file, 0, detail),
         error => error,
@@ -531,9 +541,10 @@ fn runs_to_scan<'a>(
     };
     let Some(prefix) = storage.layout.prefix(&range.start).filter(covers_range).map(KeyHash::new)
     else {
-        // Optimization: if all keys in the range share their partition and the byte after it, then
-        // either all of them are history rows (such as messages) or none is. The two kinds of row
-        // are in separate runs, so the runs of the other kind can be skipped.
+        // Optimization: history rows (such as messages) and other rows are kept in separate runs. A
+        // key's partition and the byte after it determine which kind of row it is. If all keys in
+        // the range share those bytes, they are all of one kind, and the runs of the other kind can
+        // be skipped.
         let layout = &storage.layout;
         let kind = range.start.get(..=(layout.partition_len)(&range.start)).filter(covers_range);
         let may_have = |run: &&Run| kind.is_none_or(|key| run.contents.may_include(layout, key));
@@ -638,8 +649,9 @@ impl Tables for LsmTables {
         };
         while hurried_step()? {
             disk.sleep(disk.now().saturating_sub(started));
-            // A long-running read may keep the old files on disk. Each step then adds a file
-            // without freeing one, so wait for such readers if the disk is nearly full.
+            // While a long-running read still uses the old files, they stay on disk, and each step
+            // adds a file without freeing one. If the disk is nearly full, wait for such reads to
+            // finish.
             if disk.space().is_some_and(DiskSpace::is_critically_low) {
                 self.tree.wait_for_old_files()?;
             }

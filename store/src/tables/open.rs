@@ -63,7 +63,7 @@ impl TablesOptions {
     /// they would all flush and compact at the same time, which would slow down every quorum.
     #[must_use]
     pub fn for_node(node: u64) -> Self {
-        // Gives consecutive ids very different sizes.
+        // Multiplying by 3 modulo 7 gives nodes with consecutive ids very different buffer sizes.
         let step = (node % 7 * 3 % 7) as usize;
         Self { write_buffer_bytes: (26 + 2 * step) << 20, ..Self::default() }
     }

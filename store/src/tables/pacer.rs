@@ -22,7 +22,8 @@ const WORK_TIME: Duration = Duration::from_millis(1);
 /// core. That is enough: under full load on two cores, writing needs about a tenth of a core.
 const REST_TIME: Duration = Duration::from_millis(4);
 
-/// Tells the writers of one engine when to rest. Clones share their state.
+/// Tells the threads that write one engine's table files when to rest (sleep). Clones share their
+/// state.
 #[derive(Clone, Default)]
 pub(super) struct Pacer(Arc<PacerState>);
 
@@ -47,7 +48,8 @@ struct Rests {
 pub(super) struct Hurry(Pacer);
 
 impl Pacer {
-    /// Returns a pacer that lets writers rest. The default one never does.
+    /// Returns a pacer that makes the threads which write table files pause regularly. A pacer from
+    /// `Default` never pauses them.
     pub(super) fn enabled() -> Self {
         Self(Arc::new(PacerState { is_enabled: true, ..PacerState::default() }))
     }

@@ -154,7 +154,8 @@ impl SledInner {
         error
     }
 
-    /// Fsyncs all files. Oversized values go first, because the database file refers to them.
+    /// Fsyncs all files. The files that hold oversized values are synced first, because the
+    /// database file refers to them.
     fn sync(&self) -> io::Result<()> {
         self.sync_oversized()?;
         self.file.sync_data()

@@ -251,8 +251,8 @@ impl RandomWorkload {
         self.calls.len()
     }
 
-    /// Checks a recovered journal against the model, and makes its state the base for further
-    /// calls.
+    /// Checks a recovered journal against the model. The recovered state then becomes the model's
+    /// starting point for further calls.
     ///
     /// The first call that did not complete may have been applied only in part, because an append
     /// writes one record per entry.

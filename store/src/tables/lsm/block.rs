@@ -101,7 +101,8 @@ pub(super) struct EncodedBlock {
 }
 
 impl BlockBuilder {
-    /// Adds an entry whose value ends with up to `random_len` random bytes.
+    /// Adds an entry. The last `random_len` bytes of its value are random, and are stored without
+    /// compression. If the value is shorter than that, all of it counts as random.
     pub(super) fn add(&mut self, entry: Entry<'_>, random_len: usize) {
         let value = entry.value.unwrap_or_default();
         let (compressible, random) = value.split_at(value.len().saturating_sub(random_len));

@@ -26,8 +26,9 @@ use crate::tables::{Engine, KeyRange, successor_key};
 /// Each time the data triples, a lookup has one more run to check, and a row is rewritten at most
 /// once more.
 const SIZE_RATIO: u64 = 2;
-/// When runs are compared by size, each counts as at least the target file size divided by this
-/// number. Without that minimum, tiny runs would form size tiers of their own.
+/// Sets the minimum size that a run is assumed to have when runs are compared for merging: the
+/// target file size divided by this number. Without that minimum, tiny runs would form size tiers
+/// of their own.
 const RUN_SIZE_MIN_DIVISOR: u64 = 32;
 /// A merge step ends after it has read as much data as fits in this many files, even if it dropped
 /// most of the entries.
@@ -136,8 +137,9 @@ pub(super) fn clean_step(
     let sst = &current.runs[run].files[file].sst;
     let mut replacements = Vec::new();
     let mut next_key = Some(sst.first_key.clone());
-    // This loop usually runs once. It runs more often only if the file was written when the target
-    // file size was larger, so that it now needs several files.
+    // This loop usually runs once. It runs more often only if the file was written at a time when
+    // the target file size was larger. The file's entries then have to be spread over several new
+    // files.
     while let Some(start) = next_key {
         let keys = KeyRange::new(start, successor_key(&sst.last_key));
         let copied = copy_live_entries(storage, file_set, current, run..run + 1, keys)?;
@@ -145,8 +147,8 @@ pub(super) fn clean_step(
         next_key = copied.next_key;
     }
     for RunFile { garbage, .. } in &mut replacements {
-        // The tombstones that remain in the new file are still needed, and would also be needed at
-        // the next cleaning. So do not count them as dead.
+        // The cleaning kept the tombstones in the new file because they are still needed. Cleaning
+        // the file again would not drop them either, so do not count their bytes as dead.
         garbage.tombstone_bytes += std::mem::take(&mut garbage.dead_bytes);
     }
     let mut next = current.clone();

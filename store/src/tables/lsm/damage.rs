@@ -102,7 +102,8 @@ impl Tree {
             match self.confirm_one_loss().and_then(|did| Ok(did || self.restore_vital_rows()?)) {
                 Ok(false) => break,
                 Err(error) if !error.is_damage() => return Err(error),
-                // Reading the partitions may have found more damage.
+                // Go round again. An error here means that reading the partitions has found more
+                // damage, which the next round handles.
                 Ok(true) | Err(_) => {}
             }
         }
@@ -119,8 +120,9 @@ impl Tree {
     fn confirm_one_loss(&self) -> Result<bool, StoreError> {
         let _repairing = self.repair_lock.lock();
         let manifest = self.current();
-        // `position` stays valid until the end of this function, because other threads can only
-        // append to the `lost` list while the repair lock is held.
+        // `position` stays valid until the end of this function. While this thread holds the repair
+        // lock, the only change that other threads can make to the order of the `lost` list is to
+        // append to it.
         let Some(position) = manifest.lost.iter().position(|lost| !lost.is_confirmed) else {
             return Ok(false);
         };
@@ -145,12 +147,15 @@ impl Tree {
         Ok(true)
     }
 
-    /// Repairs one lost range of vital rows from the manifest's copy. Returns false if there is none.
+    /// Restores one lost range of vital rows from the copy of them that the manifest keeps. Returns
+    /// false if no such range is lost.
+    ///
+    /// A row is vital if the node cannot even start a repair without it.
     fn restore_vital_rows(&self) -> Result<bool, StoreError> {
         let _repairing = self.repair_lock.lock();
-        // Vital rows change with every batch, so no batch may be written between reading their copy
-        // in the manifest and committing the repair. The code below therefore holds the writer lock
-        // across both steps.
+        // Vital rows change with every batch. A batch that was written after the manifest's copy is
+        // read, but before the repair is committed, would make that copy outdated. The code below
+        // therefore holds the writer lock across both steps.
         let is_vital = |lost: &&LostRange| {
             lost.is_confirmed && (self.storage.layout.is_vital)(&lost.keys.start)
         };
@@ -190,8 +195,8 @@ impl Tree {
         for (partition, error) in &plan.summary_errors {
             Arc::make_mut(&mut next.partitions).entry(*partition).or_default().summary -= *error;
         }
-        // A range that is still unconfirmed here was lost after the plan was made. The plan does
-        // not cover it, so it stays lost.
+        // Remove the repaired keys from the lost ranges. Leave unconfirmed ranges as they are: they
+        // were lost after the repair plan was made, so the plan does not cover them.
         let remainder = |lost: LostRange| {
             let repaired = if lost.is_confirmed { std::slice::from_ref(range) } else { &[] };
             let parts = lost.keys.without(repaired).into_iter();
@@ -334,8 +339,8 @@ impl Salvage<'_> {
         Ok(())
     }
 
-    /// Copies everything that `index` points to. Those are data blocks if `is_section` is set, and
-    /// otherwise whole sections.
+    /// Copies everything that the index block `index` points to. If `is_section` is set, `index` is
+    /// a section's index and points to data blocks. Otherwise it points to whole sections.
     fn copy_children(&mut self, index: &Block, is_section: bool) -> Result<(), StoreError> {
         for entry in index.entries() {
             // If the read from disk fails, try the cache, which may still have the block. On a

@@ -61,7 +61,8 @@ impl Gaps {
         Some(KeyRange::new(start.clone(), end.clone()))
     }
 
-    /// Records that `range` had no rows at `generation`. It replaces the gaps that it overlaps.
+    /// Records that `range` had no rows at `generation`. Any recorded gaps that overlap `range` are
+    /// merged with it.
     pub(super) fn insert(&self, generation: Generation, mut range: KeyRange) {
         let mut state = self.0.lock();
         if state.generation > generation || range.is_empty() {

@@ -170,8 +170,9 @@ impl BatchWriter<'_> {
     }
 }
 
-/// Counts the tombstones of the files that overlap `partitions` as dead. These partitions have a
-/// new tombstone horizon, so their tombstones may be dropped from now on.
+/// Counts the tombstones of the files that overlap `partitions` as dead bytes. The tombstone
+/// horizon of these partitions (the generation up to which tombstones may be dropped) has just
+/// advanced, so their tombstones are no longer needed.
 fn count_tombstones_as_dead(
     layout: &RowLayout,
     runs: &mut [Run],

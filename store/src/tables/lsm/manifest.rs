@@ -36,22 +36,21 @@ const HAS_LOST_RANGES: [u8; 10] = [0xff; 10];
 pub(super) struct Manifest {
     /// The generation of the latest batch.
     pub(super) generation: Generation,
-    /// Each time the tables are opened, they get a random id. This map holds the recent ids, each
-    /// keyed by the first generation that was written after that opening.
+    /// The recent *incarnations*. An incarnation is a random id that the tables get each time they
+    /// are opened. Each id is keyed by the first generation that was written after that opening.
     ///
-    /// The id distinguishes a generation from the same generation number on another node, or on a
-    /// restored disk.
+    /// Another node, or a restored disk, can use the same generation number for different data. The
+    /// incarnation tells such generations apart.
     pub(super) incarnations: BTreeMap<Generation, u64>,
     /// Newest first: the first run that has a key has its current version.
     pub(super) runs: Vec<Run>,
     pub(super) partitions: Arc<BTreeMap<Partition, PartitionState>>,
-    /// The generation in which a private key was last deleted. A key is *private* if the key itself
-    /// must be erased from the disk. The map is keyed by the key's partition prefix plus the next
-    /// byte.
+    /// For each key prefix, the generation in which a private key with that prefix was last
+    /// deleted. The prefix is the key's partition prefix plus the next byte.
     ///
-    /// The tombstone of such a key contains the key, so it cannot be kept. To learn of the
-    /// deletion, an incremental reader (such as a backup) must instead read all rows with that
-    /// prefix again.
+    /// A key is *private* if the key itself must be erased from the disk. Its tombstone contains
+    /// the key, so the tombstone cannot be kept. To learn of the deletion, an incremental reader
+    /// (such as a backup) must instead read all rows with that prefix again.
     pub(super) private_deletions: Arc<BTreeMap<Vec<u8>, Generation>>,
     /// A copy of the [vital](RowLayout::is_vital) rows.
     #[serde(skip)]
@@ -69,11 +68,11 @@ pub(super) struct Manifest {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct LostRange {
     pub(super) keys: KeyRange,
-    /// Whether the range's rows have been compared with the recorded size and checksum of their
-    /// partitions, and some rows did turn out to be wrong.
+    /// Whether it is confirmed that some of the range's rows are wrong. That is confirmed by
+    /// comparing the rows with the recorded size and checksum of their partitions.
     pub(super) is_confirmed: bool,
-    /// The kind of run that had the block. Rows of the other kind are not affected, even if their
-    /// keys are within the range.
+    /// The kind of run that contained the damaged block. Rows in runs of the other kind are not
+    /// affected, even if their keys are within the range.
     pub(super) contents: RunContents,
     /// Whether a batch may have replaced or deleted a lost row. The partition's summary cannot be
     /// updated correctly for such a change, because the old value is unknown.
@@ -126,11 +125,11 @@ impl RunContents {
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct PartitionState {
     pub(super) summary: RowSummary,
-    /// Tombstones written up to this generation may be dropped. Later ones stay even if they hide
-    /// no older version, because they tell an incremental reader, such as a backup, what was
-    /// deleted.
+    /// Tombstones written up to this generation may be dropped. A later tombstone is kept even if
+    /// there is no older version of the row left to hide, because it tells an incremental reader,
+    /// such as a backup, that the row was deleted.
     pub(super) tombstone_horizon: Generation,
-    /// The bytes of the rows that were deleted after the horizon.
+    /// The total size of the rows that were deleted after `tombstone_horizon`.
     pub(super) deleted_bytes: u64,
 }
 
@@ -158,10 +157,12 @@ pub(super) struct RunFile {
 pub(super) struct Garbage {
     /// The generation since which the file has held erased content, or `None` if it holds none.
     pub(super) erased_since: Option<Generation>,
-    /// About how many of its entry bytes a rewrite would drop.
+    /// An estimate of how many bytes of the file's entries a rewrite of the file would drop.
     pub(super) dead_bytes: u64,
-    /// The bytes of the file's tombstones that were still needed when the file was written. They
-    /// are moved to `dead_bytes` when a partition in the file gets a new tombstone horizon.
+    /// The bytes of the tombstones in this file that were still needed when the file was written.
+    ///
+    /// A partition's tombstone horizon is the generation up to which its tombstones may be dropped.
+    /// When a partition in this file gets a new horizon, these bytes are moved to `dead_bytes`.
     pub(super) tombstone_bytes: u64,
 }
 
@@ -329,8 +330,8 @@ impl Manifest {
 /// The manifest as loaded from disk, with flags for what must be fixed before it is used.
 pub(super) struct LoadedManifest {
     pub(super) manifest: Manifest,
-    /// Whether the manifest has an extension. If not, version 0.2 wrote it, and it lacks the copy
-    /// of the vital rows.
+    /// Whether the stored manifest has an `Extension`. If it has none, version 0.2 wrote it, and it
+    /// has no copy of the vital rows (the rows that a node needs to start a repair).
     pub(super) has_extension: bool,
     pub(super) are_copies_equal: bool,
 }

@@ -17,7 +17,8 @@ pub(super) struct FileSet {
     /// strong reference to it.
     files: BTreeMap<FileId, Weak<SstFile>>,
     pub(super) next_id: FileId,
-    /// A new file ends at this size before compression.
+    /// The target size of a new file, measured before compression. A file is finished when it
+    /// reaches this size.
     pub(super) target_bytes: u64,
 }
 
@@ -80,7 +81,8 @@ pub(super) struct RunWriter<'a> {
 }
 
 impl<'a> RunWriter<'a> {
-    /// Starts files for a run with these `contents`.
+    /// Creates a writer for the files of a new sorted run. `contents` is the kind of rows in the
+    /// run, and decides whether its blocks are tuned for lookups or for size.
     pub(super) fn new(
         storage: &'a Storage,
         file_set: &'a mut FileSet,
@@ -120,7 +122,8 @@ impl<'a> RunWriter<'a> {
         Ok(())
     }
 
-    /// Counts the tombstone that was added last as dead.
+    /// Moves the bytes of `tombstone`, which must be the entry that was added last, from the file's
+    /// count of needed tombstones to its count of dead bytes.
     pub(super) fn count_as_dead(&mut self, tombstone: Entry<'_>) {
         self.garbage.tombstone_bytes -= tombstone.byte_len();
         self.garbage.dead_bytes += tombstone.byte_len();

@@ -24,8 +24,8 @@ fn messages(conversations: Range<u16>, seq: u8) -> Batch {
     batch
 }
 
-/// Tables with conversations that were written slowly, so that no batch had two messages of the
-/// same conversation.
+/// Tables that hold several conversations. Each write batch added only one message to each
+/// conversation, as happens when conversations are written slowly.
 struct History {
     disk: MemoryDisk,
     options: TablesOptions,

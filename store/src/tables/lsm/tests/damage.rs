@@ -195,8 +195,9 @@ fn version_0_2_reads_the_manifest_unless_a_range_is_lost() {
     assert!(as_0_2().is_err());
 }
 
-/// Returns tables in which the only file of history rows is damaged. That file held two rows. A
-/// third row, which is not a history row, has a key that sorts between theirs.
+/// Returns tables with three rows, two of which are damaged. The first and the last row in key
+/// order are history rows. They are in the only history file, which is damaged. The row between
+/// them is not a history row, and is intact.
 fn tables_with_lost_history() -> LsmTables {
     let disk = new_disk();
     let mut batch = Batch::new();
