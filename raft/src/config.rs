@@ -63,7 +63,8 @@ pub struct Config {
     /// How many entries stay in the log although a snapshot covers them. A node that was briefly
     /// offline can then catch up from the log instead of needing a snapshot.
     pub retain_entries: u64,
-    /// Maximum bytes of such retained entries. The tighter of the two limits applies.
+    /// Maximum total size in bytes of the entries that are kept under `retain_entries`. The tighter
+    /// of the two limits applies.
     pub retain_bytes: u64,
     /// Size of one chunk of a snapshot transfer, in bytes.
     pub chunk_bytes: usize,

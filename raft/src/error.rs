@@ -51,7 +51,7 @@ impl From<store::StoreError> for FatalError {
 pub enum Certainty {
     /// It has not taken effect and never will.
     Definite,
-    /// It may have taken effect, or may do so later.
+    /// The operation may have taken effect, or may do so later.
     Unknown,
 }
 

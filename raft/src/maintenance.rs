@@ -181,8 +181,8 @@ fn take_snapshots(replicas: &[Arc<Replica>]) {
     }
 }
 
-/// Returns whether the entries or the bytes since the group's last snapshot have reached their
-/// configured threshold divided by `divisor`.
+/// Returns whether the group has enough new entries, or enough new bytes, since its last snapshot
+/// to take another. Both configured thresholds are first divided by `divisor`.
 fn is_snapshot_due(replica: &Replica, divisor: u64) -> bool {
     let snapshot = replica.engine.metrics().borrow_watched().snapshot.map_or(0, |at| at.index);
     let entries = replica.state_machine.applied_index().unwrap_or(0).saturating_sub(snapshot);

@@ -341,14 +341,16 @@ impl Raft {
     /// Takes a damaged journal segment out of use, without help from other nodes and without losing
     /// anything that was acknowledged.
     ///
-    /// Each group flushes its state machine and purges its applied entries. The group's vote and
-    /// its further entries are written to a later segment. Entries that are not applied yet may
-    /// keep the damaged segment in use, in which case the caller should retry later.
+    /// Each group flushes its state machine and purges its applied entries. The group's vote, and
+    /// any entries that it appends from now on, are written to a later segment. Entries that are
+    /// not applied yet may keep the damaged segment in use, in which case the caller should retry
+    /// later.
     pub async fn retire_segment(&self, number: u32) {
         self.inner.journal.quarantine_segment(number);
         let replicas: Vec<_> = self.inner.groups.read().values().cloned().collect();
         for replica in replicas {
-            // The only error is that openraft has stopped, and `watch_engine` reports that.
+            // Ignore the result. This can only fail if openraft has stopped, and `watch_engine`
+            // reports that.
             let _ = replica.runtime.clone().spawn(replica.snapshot_and_purge(u64::MAX)).await;
         }
     }

@@ -27,8 +27,8 @@ pub struct NodeHealth {
     /// The node is missing entries of the group in question, and makes no progress in storing them.
     /// Only that group's leader knows this.
     pub stalled: bool,
-    /// The node's state of the group in question differs from that of the majority, or is being
-    /// repaired. The node does not report this itself. It is set per group with
+    /// The node's replica of a particular group differs from the majority's, or is being repaired.
+    /// The node does not report this itself. The flag is set for each group with
     /// [`crate::Group::set_diverged`].
     pub diverged: bool,
     /// The node can reach fewer nodes than one of its peers can. If it led a group, clients

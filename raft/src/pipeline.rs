@@ -17,8 +17,8 @@ use tokio::time::Instant;
 pub(crate) const DEPTH: u32 = 16;
 /// Requests overlap only if even the fastest recent round trip took at least this long.
 ///
-/// Using the fastest one tells a slow path from a machine that is merely busy, where some round
-/// trips are still faster than this.
+/// The fastest round trip distinguishes a slow path from a busy machine. On a slow path every round
+/// trip is long, whereas on a busy machine some are still short.
 const LONG_ROUND_TRIP: Duration = Duration::from_millis(10);
 /// Controls how fast an old measurement of the fastest round trip is forgotten while round trips
 /// are short.
@@ -46,8 +46,8 @@ const WINDOW_BYTES_MIN: usize = 4 << 10;
 const WINDOW_BYTES_INITIAL: usize = 32 << 10;
 const WINDOW_BYTES_MAX: usize = 4 << 20;
 
-/// Estimates the round trip time and the send window of a path from the recent requests of one
-/// kind.
+/// Estimates the round trip time and the send window (the limit on bytes in flight) of a path. The
+/// estimates come from the recent requests of one kind.
 pub(crate) struct Pipeline {
     /// The estimate of the fastest recent round trip, and when that estimate was last updated.
     fastest: Option<(Duration, Instant)>,
@@ -80,8 +80,10 @@ impl Pipeline {
         self.window_bytes = self.window_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     }
 
-    /// Records that a request has timed out. If many bytes were in flight, the path is treated as
-    /// slow, and the window limits requests until one of them completes quickly again.
+    /// Records that a request has timed out.
+    ///
+    /// If many bytes were in flight, the path to the peer is treated as slow. The window then
+    /// limits the bytes in flight, until a request completes quickly again.
     pub(crate) fn record_timeout(&mut self, bytes_in_flight: usize) {
         if bytes_in_flight > WINDOW_BYTES_INITIAL {
             let fastest = self.fastest.map_or(LONG_ROUND_TRIP, |(it, _)| it.max(LONG_ROUND_TRIP));

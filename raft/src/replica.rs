@@ -116,7 +116,8 @@ impl Replica {
         node == self.node || self.network.is_alive(node)
     }
 
-    /// Returns the health that `node` reports, plus what is known of its replica of this group.
+    /// Returns the health that `node` reports. The `stalled` and `diverged` flags are instead set
+    /// from what this node knows about `node`'s replica of this group.
     pub(crate) fn health_of(&self, node: NodeId) -> NodeHealth {
         let reported =
             if node == self.node { self.health.load() } else { self.network.health(node) };
@@ -167,8 +168,8 @@ impl Replica {
         }
     }
 
-    /// Checks whether the live voters that have disk space form a quorum. If they do not, returns a
-    /// live voter that lacks space.
+    /// Returns a live voter that lacks disk space, if the remaining live voters do not form a
+    /// quorum without such voters. `is_low` decides whether a voter lacks space.
     fn blocking_voter(&self, is_low: impl Fn(NodeHealth) -> bool) -> Option<NodeId> {
         let lacks_space = |node: NodeId| is_low(self.health_of(node));
         let voter = {
@@ -273,8 +274,8 @@ impl Replica {
         let mut previous = None;
         loop {
             let mut current = server.borrow_watched().clone();
-            // Ignore this field. It changes with every request from the leader, and the status does
-            // not depend on it.
+            // Clear this field, so that it does not affect the comparison below. It changes with
+            // every request from the leader, and the status does not depend on it.
             current.last_leader_contact = None;
             if previous.as_ref() != Some(&current) {
                 self.refresh_status();

@@ -38,7 +38,8 @@ pub(crate) static LEADER_CHANGES: LazyLock<Counter> =
 /// Raft requests that have arrived from other nodes.
 pub(crate) static REQUESTS: LazyLock<RequestCounters> = LazyLock::new(RequestCounters::new);
 
-/// One counter for each kind of Raft request. The node adds its other requests to the same metric.
+/// One counter for each kind of Raft request. They belong to the metric
+/// `synod_peer_requests_total`, in which the node also counts its other requests to peers.
 pub(crate) struct RequestCounters {
     append_entries: Counter,
     /// `AppendEntries` without entries, which confirms a leader or carries its commit index.

@@ -36,9 +36,11 @@ pub fn bootstrap_state(members: &BTreeSet<NodeId>, index: u64) -> Result<Applied
     Ok(to_applied_state(at, &StoredMembership::new(Some(log_id(at)), membership)))
 }
 
-/// Returns the initial applied state of a group that is split off another at `index` of the
-/// parent's log. `membership` is the parent's [`AppliedState::membership`] at that entry. The
-/// position has term 0, and the result is the same on every replica.
+/// Returns the initial applied state of a group that is split off a parent group.
+///
+/// `index` is the index of the split in the parent's log, and `membership` is the parent's
+/// [`AppliedState::membership`] at that entry. The returned state is at `index` with term 0. Every
+/// replica computes the same result.
 ///
 /// # Errors
 /// If `membership` cannot be decoded.

@@ -188,8 +188,8 @@ impl Replica {
         });
         let rank = live.iter().position(|node| **node == self.node)?;
         // A node that is shutting down campaigns last, after the turns of all live voters. Sorting
-        // it last would not be enough: the other nodes may not know about the shutdown yet, and
-        // then still count this node at its usual position when they compute their own turns.
+        // it to the last position would not be enough. The other nodes may not know about the
+        // shutdown yet, and would then assign that last position to another node.
         let rank = if self.health.load().shutting_down { live.len() } else { rank };
         u32::try_from(rank).ok()
     }

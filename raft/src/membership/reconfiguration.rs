@@ -35,8 +35,9 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum StartMode {
     /// Creates the group with these initial voters. Every bootstrap node must pass the same set.
     Bootstrap(BTreeSet<NodeId>),
-    /// The group was split off another one. If the state machine has the state created by the
-    /// split, the log starts after it. If it has no state, this behaves like `Join`.
+    /// The group was split off another group. If the state machine holds the state that the split
+    /// created, the log starts after that state. If the state machine is empty, this behaves like
+    /// `Join`.
     Split,
     /// Waits until the leader of a group that was bootstrapped elsewhere adds this node.
     Join,

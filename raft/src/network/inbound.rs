@@ -102,8 +102,8 @@ impl Replica {
             }
             RpcRequest::AppendEntries(append) => {
                 // If this replica is far behind, it delays its response until it has applied the
-                // entries. The leader has already committed these entries, so they are certain to
-                // be applied.
+                // entries. Waiting is safe in that case, because the leader has already committed
+                // these entries, and so they are certain to be applied.
                 let last = append.entries.last().filter(|_| is_far_behind(&append, 1));
                 let last = last.map(|entry| entry.log_id.index);
                 eager::start(async move {
@@ -196,8 +196,9 @@ impl Replica {
         let view = self.engine_view();
         let lease_void = self.lease_is_void(from, &view);
         if lease_void {
-            // A pre-vote request has no way to override the lease, so release the lease before
-            // passing the request to openraft.
+            // The leader's lease is void, but openraft would still honour it, because a pre-vote
+            // request has no way to override a lease. So release the lease before passing the
+            // request to openraft.
             self.release_lease(&view).await;
         }
         let original = request.clone();

@@ -26,8 +26,9 @@ pub(crate) struct Dispatcher(mpsc::UnboundedSender<Arc<ProposalQueue>>);
 impl Dispatcher {
     /// Spawns the dispatching task on `runtime`.
     ///
-    /// The channel is unbounded, but the number of groups limits its length: a queue is sent to it
-    /// only for its first command, and for a command that ends a deferral.
+    /// The task receives the proposal queues that have work over an unbounded channel. The number
+    /// of groups still limits the channel's length, because a queue is not sent for every command.
+    /// It is sent only for its first command, and for a command that ends a deferral.
     pub(crate) fn start(runtime: &Handle) -> Self {
         let (sender, mut receiver) = mpsc::unbounded_channel::<Arc<ProposalQueue>>();
         let reminders = sender.downgrade();

@@ -46,7 +46,8 @@ use result::EntryResult;
 
 /// The suggested retry delay when the queue is full: a few commit rounds of a busy group.
 const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// The longest that a deferrable command waits for another one.
+/// The longest that a deferrable command waits for another command with which it can share a log
+/// entry.
 const DEFERRAL_MAX: Duration = Duration::from_millis(100);
 /// A group counts as busy once non-deferrable commands have kept arriving for this long. Only a
 /// busy group defers commands.
@@ -127,8 +128,9 @@ struct QueueState {
     /// Set while all queued commands are deferred. It is the time at which they are proposed even
     /// if no other command has arrived.
     deferred_until: Option<Instant>,
-    /// The arrival times of the first and last command in the latest series of non-deferrable
-    /// commands. A long pause ends a series; see [`BUSY_AFTER`].
+    /// The time span of the latest series of commands that cannot be deferred, from the arrival of
+    /// its first command to that of its last. A long pause between commands ends a series; see
+    /// [`BUSY_AFTER`].
     steady_traffic: Option<Range<Instant>>,
     /// The number of commands and bytes that are queued or in flight.
     usage: (usize, usize),
@@ -425,8 +427,8 @@ impl ProposalQueue {
         state.deferred_until = None;
         state.stalled = false;
         if !still_follower {
-            // The outcomes of the entries in flight may still arrive, but these entries must not
-            // block proposals in a new term. Keep them as orphans.
+            // Move the entries in flight to `orphans`. There they can still get their outcomes, but
+            // they do not block proposals in a new term.
             let in_flight = std::mem::take(&mut state.in_flight);
             state.orphans.extend(in_flight);
         }
@@ -517,8 +519,9 @@ impl QueueState {
         matches!(self.role, ReplicaRole::Leader { term } if self.established_term == Some(term))
     }
 
-    /// Updates the deferral state for a command that is about to be queued. Returns whether the
-    /// command ends a deferral, which a non-deferrable command does.
+    /// Updates the deferral state for a command that is about to be queued. Returns `true` if the
+    /// queue was being deferred and this command ends the deferral. Any command that is not
+    /// deferrable ends it.
     fn update_deferral(&mut self, is_deferrable: bool, now: Instant) -> bool {
         self.steady_traffic.take_if(|traffic| now - traffic.end > BUSY_PAUSE_MAX);
         if !is_deferrable {
@@ -580,8 +583,8 @@ impl QueueState {
         Some((replies, error))
     }
 
-    /// Fails the submitters of all entries in flight with `Unknown`. The entries themselves remain
-    /// in `in_flight`, so they still hold back later entries.
+    /// Gives up on all entries in flight, so that their submitters get `Unknown`. The entries stay
+    /// in `in_flight`, where they continue to hold back later entries.
     fn abandon_in_flight(&mut self) -> Vec<Failure> {
         let in_flight = std::mem::take(&mut self.in_flight);
         let abandoned = in_flight.iter().map(|flight| self.abandon(flight)).collect();

@@ -57,13 +57,13 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// Returns a moment after all earlier ones.
+    /// Returns a moment that is later than every moment created before it.
     pub fn now() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         Self { at: Instant::now(), number: NEXT.fetch_add(1, Ordering::SeqCst) }
     }
 
-    /// Returns the time at which the moment was taken.
+    /// Returns the `Instant` at which this `Moment` was created.
     pub fn instant(self) -> Instant {
         self.at
     }
@@ -81,11 +81,11 @@ pub(crate) struct ReadRounds {
 struct RoundState {
     has_task: bool,
     closed: bool,
-    /// Whether a read needs a round that has not started.
+    /// Whether a read is waiting for a ReadIndex round that has not started yet.
     is_wanted: bool,
     /// The start of the latest round that is running or has succeeded.
     started: Option<Moment>,
-    /// The start of the latest round that has succeeded.
+    /// When the latest successful round started.
     confirmed: Option<Moment>,
     waiting: Vec<(Moment, oneshot::Sender<Result<(), ReadError>>)>,
     pipeline: Pipeline,
@@ -248,7 +248,8 @@ impl Replica {
     }
 }
 
-/// Starts the rounds that are wanted, until none is wanted or running.
+/// Starts a read round whenever a read needs one. Returns once no round is running and no read
+/// needs another.
 async fn run_rounds(replica: Arc<Replica>) {
     let rounds = &replica.read_rounds;
     let run = |round: Moment| {

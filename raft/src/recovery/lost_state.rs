@@ -238,8 +238,9 @@ impl Replica {
         }
         if self.state_machine.applied_index().is_none_or(|applied| applied < min_index) {
             if view.is_leader && self.is_healthy() {
-                // This leader has not reached `min_index`, and in an idle group it might never do
-                // so. Append a blank entry so that the requester's next attempt succeeds.
+                // This leader has not applied `min_index` yet. If the group is idle, no new entry
+                // would ever take it there. Append a blank entry, so that the requester's next
+                // attempt succeeds.
                 let engine = self.engine.clone();
                 let gate = self.gate.clone();
                 self.runtime.spawn(async move { drop(gate.call(engine.write_blank()).await) });

@@ -42,7 +42,8 @@ use crate::type_config::{
 const QUERY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a peer may take to answer a query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The term of a query. Elections begin with term 1.
+/// The term that marks a pre-vote request as the query of a suspect replica. No real pre-vote has
+/// this term, because elections begin with term 1.
 const QUERY_TERM: u64 = 0;
 
 /// The responses of one round of queries.
@@ -57,16 +58,17 @@ struct VerificationProgress {
     recovery_target: Option<RecoveryTarget>,
     /// Voters that did not answer in the last round.
     unresponsive: BTreeSet<NodeId>,
-    /// The leader that may replicate to this replica. It has answered a query, so it knows that
-    /// this replica's log may have shrunk.
+    /// The leader that may replicate to this replica. This leader has answered one of this
+    /// replica's queries, and so knows that this replica's log may have shrunk.
     leader: Option<LeaderId>,
     /// The last node whose entries this replica rejected. That node is queried even if it is not a
     /// known voter.
     last_rejected: Option<NodeId>,
 }
 
-/// The log id that a log must reach to hold every entry that this replica may have helped to
-/// commit. `None` means that even an empty log is sufficient.
+/// The log id that a suspect log must reach to count as complete again. A log that reaches it holds
+/// every entry that this replica may have helped to commit. `None` means that even an empty log is
+/// sufficient.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct RecoveryTarget(Option<LogId>);
 
@@ -97,7 +99,8 @@ impl VerificationProgress {
     }
 }
 
-/// Returns the response of the leader, unless another peer knows of a later election.
+/// Returns the leader's response, if it is among `responses`. Returns `None` if any peer knows of
+/// an election that is later than the one that this leader won.
 fn current_leader(responses: &QueryResponses) -> Option<&VoteResponse> {
     let latest = responses.values().map(|response| response.vote.leader_id).max()?;
     let response = responses.get(&NodeId(latest.node_id))?;
@@ -117,7 +120,8 @@ fn peers_to_query(membership: &StoredMembership, node: NodeId) -> BTreeSet<NodeI
     peers
 }
 
-/// Whether a pre-vote request is the query of a suspect replica.
+/// Returns whether `request` is not a real pre-vote, but a suspect replica's query for where this
+/// replica's log ends.
 pub(crate) fn is_query(request: &VoteRequest) -> bool {
     request.vote.leader_id.term == QUERY_TERM
 }
@@ -127,7 +131,8 @@ impl SuspectLogState {
         Self(Mutex::new(is_suspect.then(VerificationProgress::default)))
     }
 
-    /// Whether the replica is suspect. If so, it must not campaign.
+    /// Whether the replica is still suspect, which means that its log may lack entries that it has
+    /// acknowledged. If so, it must not campaign.
     pub(crate) fn is_active(&self) -> bool {
         self.0.lock().is_some()
     }

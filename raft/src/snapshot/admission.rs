@@ -1,12 +1,12 @@
-//! Limits the number of snapshots that a node receives concurrently. Each one writes a group's
-//! whole state to disk, and senders do not coordinate with each other.
+//! Limits the number of snapshots that a node receives concurrently. A limit is needed because each
+//! snapshot writes a group's whole state to disk, and senders do not coordinate with each other.
 //!
 //! A transfer holds a permit that expires by itself, so a dead sender cannot block others. Every
 //! chunk renews the permit for long enough to cover a reconnect or the gap before the next part of
 //! the snapshot.
 //!
-//! A transfer waits only briefly for a permit. While it waits, it occupies one of the sending
-//! node's permits for outgoing snapshots.
+//! A transfer waits only briefly for a permit, because the sending node also limits its outgoing
+//! snapshots, and a waiting transfer counts against that limit.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -49,8 +49,10 @@ const LEAVES_PER_REQUEST: usize = 512;
 /// Limiting the number of leaves is not enough, because a single row can be large.
 const REQUEST_ROW_BYTES: u64 = 4 << 20;
 
-/// If this replica has lost some rows of a range, it may still offer the surviving rows to a
-/// receiver that lags behind. This is the maximum size of those rows in bytes.
+/// Maximum size in bytes of the surviving rows that this replica offers from a damaged range.
+///
+/// If this replica has lost some rows of a key range, it may still offer the remaining rows of that
+/// range to a receiver that lags behind.
 const REMAINING_BYTES_MAX: usize = 32 << 20;
 
 /// How long the receiver may take to answer a comparison request. This includes the time that it
@@ -87,10 +89,10 @@ impl GroupNetwork {
             return Ok(read_chunks(rows, self.chunk_bytes, self.threading));
         };
         if base_index != snapshot_index && checkpoint.has_outdated_summaries() {
-            // Rows that this replica has lost may have changed since, so its summaries are
-            // outdated. A summary that equals the receiver's would then not prove that the rows are
-            // equal. Fail the transfer, so that the receiver asks another replica without waiting
-            // for this one.
+            // This replica has lost some rows, and they may have been replaced or deleted since.
+            // Its summaries are then wrong, so a summary that equals the receiver's would not prove
+            // that the rows are equal. Fail the transfer, so that the receiver asks another replica
+            // instead of waiting for this one.
             let error = FatalError::new(
                 "rows that are unreadable here may have changed after they were lost, so another \
                  replica must send this snapshot",
@@ -161,13 +163,15 @@ fn key_after(key: &[u8]) -> Bytes {
     Bytes::from([key, &[0]].concat())
 }
 
-/// Cuts the ranges that differ into leaves. Blocks on the disk.
+/// Cuts the key ranges in which the two replicas differ into leaves, which are ranges with a few
+/// KiB of rows. It does blocking disk reads.
 struct LeafReader {
     checkpoint: Checkpoint,
     unread: VecDeque<KeyRange>,
     /// The rest of the range that is being read.
     open: Option<(KeyRange, Box<dyn RowView>)>,
-    /// The ranges of whole slots in which this replica has lost rows. They are not in `unread`.
+    /// The key ranges in which this replica has lost some rows. Each range covers whole slots, and
+    /// its lost part is left out of `unread`.
     damaged: Vec<KeyRange>,
 }
 
@@ -250,7 +254,8 @@ fn lost_span(checkpoint: &Checkpoint, range: &KeyRange) -> Option<KeyRange> {
     Some(KeyRange::new(lost.first()?.start.clone(), lost.last()?.end.clone()))
 }
 
-/// Compares leaves with the receiver, and encodes those that differ.
+/// Compares this replica's leaves (small key ranges with their rows) with the receiver's, and
+/// encodes the leaves that differ.
 struct DifferenceSender {
     network: GroupNetwork,
     to: NodeId,
@@ -280,7 +285,8 @@ impl DifferenceSender {
         rounds.map_ok(|chunks| stream::iter(chunks).map(Ok)).try_flatten().boxed()
     }
 
-    /// Returns the leaves that the receiver needs.
+    /// Asks the receiver which of `leaves` (small key ranges with their rows) differ from its own
+    /// rows, and returns the leaves that must be sent to it.
     async fn differing(&self, leaves: Vec<Leaf>, rows: &Checkpoint) -> Result<Vec<Leaf>, Error> {
         let ranges = leaves.iter().map(|leaf| summary_to_wire(&leaf.keys, leaf.summary)).collect();
         let positions = self.differing_positions(ranges).await?;
@@ -299,15 +305,16 @@ impl DifferenceSender {
         Ok(readable)
     }
 
-    /// Tries to find the rows that the receiver lacks in a range that this replica has lost.
-    /// Returns one leaf for each such row.
+    /// Tries to find the rows that the receiver lacks in the range `lost`, where this replica has
+    /// lost a block. Returns one leaf for each such row.
     ///
     /// Suppose that node 3 was away while messages 41 to 45 were sent. The other nodes have both
     /// lost a block whose key range covers messages 38 to 45. They still have messages 41 to 45 in
-    /// a newer file, and node 3 has messages 38 to 40.
+    /// a newer file, and node 3 has messages 38 to 40. Together, these are all the rows of the
+    /// range.
     ///
     /// The rows that survive in a lost range cannot be trusted by themselves. So they are sent only
-    /// if they and the receiver's rows together match the summary of the range.
+    /// if, together with the receiver's rows, they match the summary of the range.
     async fn added_rows(&self, lost: Leaf, checkpoint: Checkpoint) -> Result<Vec<Leaf>, Error> {
         let keys = lost.keys.clone();
         let read = move || Ok(checkpoint.unverified_rows_in(keys, REMAINING_BYTES_MAX)?);

@@ -17,7 +17,8 @@ use crate::NodeId;
 use crate::membership::reconfiguration::CAUGHT_UP_LAG_MAX;
 use crate::replica::Replica;
 
-/// The most bytes of one group's log that are held.
+/// The most bytes of one group's log that are kept from being purged because a replica still needs
+/// them.
 const HELD_BYTES_MAX: u64 = 1 << 30;
 /// The most entries of one group's log that are held. The limit is needed because the journal keeps
 /// an index of all entries in memory.
@@ -58,7 +59,8 @@ impl LogHolds {
         self.0.lock().remove(&node);
     }
 
-    /// Advances or ends each hold, and returns the first index that is still held.
+    /// Updates each hold from its replica's progress, and removes the holds that have ended.
+    /// Returns the lowest log index that the remaining holds keep from being purged.
     fn update(&self, progress: &ReplicationProgress) -> Option<u64> {
         let mut holds = self.0.lock();
         holds.retain(|node, hold| {

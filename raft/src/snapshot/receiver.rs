@@ -35,8 +35,9 @@ pub(crate) type ChunkStream = BoxStream<'static, Result<Bytes, NetworkError>>;
 
 /// Wraps `chunks` in a stream that fails once disk space is low.
 ///
-/// Running out of space is fatal for the tables, and a staged snapshot takes two to three times its
-/// size until it is compacted.
+/// The transfer must stop well before the disk is full, because running out of space is fatal for
+/// the tables. A staged snapshot takes two to three times its own size on disk until it is
+/// compacted.
 pub(crate) fn abort_on_low_disk(journal: store::Journal, chunks: ChunkStream) -> ChunkStream {
     let checked = chunks.map(move |chunk| {
         if journal.is_disk_low() {
@@ -167,7 +168,8 @@ enum Received {
 /// How much of a snapshot is staged.
 pub(crate) enum StagedSnapshot {
     Complete,
-    /// A part has ended, with this many rows staged in total.
+    /// One part of the snapshot has ended, and more parts must follow. The value is the number of
+    /// rows staged so far, over all parts.
     Unfinished(u64),
 }
 

@@ -21,8 +21,10 @@ const PART_CHUNKS: usize = 32;
 pub(crate) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before a part is resent.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The most times that a part is resent. The limit is a count rather than a time, because the last
-/// part is acknowledged only after the snapshot is installed, which may take minutes.
+/// The most times that a part is resent.
+///
+/// The limit counts attempts instead of elapsed time, because a single attempt can rightly take
+/// minutes: the last part is acknowledged only after the snapshot has been installed.
 const RETRIES_MAX: u128 = RECONNECT_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis();
 
 /// A sequence of encoded chunks that is sent and acknowledged as a unit.

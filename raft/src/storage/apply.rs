@@ -4,9 +4,10 @@
 //! batch is applied. Snapshots are not stored separately: building one flushes the state machine,
 //! and sending one streams a lazy view of its rows. Entry payloads are opaque here.
 //!
-//! A received snapshot is installed before openraft hears of it, and a repair installs one without
-//! telling openraft at all. The state machine may therefore be ahead of what openraft has applied.
-//! The entries in between are skipped here.
+//! The state machine may be ahead of what openraft has applied. That is because a received snapshot
+//! is installed before openraft is told of it, and a repair installs a snapshot without telling
+//! openraft at all. When openraft then applies entries that the snapshot already includes, this
+//! module skips them.
 
 use std::{fmt::Display, io, sync::Arc};
 
@@ -33,7 +34,8 @@ use crate::{
 
 /// Maximum entries per batch. Bounds how long other groups on the thread have to wait.
 const BATCH_ENTRIES_MAX: usize = 256;
-/// Maximum payload bytes per batch, for the same reason.
+/// Maximum payload bytes per batch. Like `BATCH_ENTRIES_MAX`, it bounds how long other groups on
+/// the thread have to wait.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 type ApplyResponder = openraft::storage::ApplyResponder<TypeConfig>;

@@ -122,8 +122,11 @@ impl SharedLogState {
     }
 }
 
-/// Maps log sizes to indexes, at a granularity of [`CHECKPOINT_BYTES`]. Entries appended before the
-/// last restart are not counted.
+/// Tracks how many bytes were appended to the log, so that a size in bytes can be converted into a
+/// log index.
+///
+/// It records an index about every [`CHECKPOINT_BYTES`]. Entries appended before the last restart
+/// are not counted.
 #[derive(Default)]
 struct LogSizeTracker {
     total: u64,
@@ -143,8 +146,9 @@ impl LogSizeTracker {
 
     fn tail_start_index(&self, bytes: u64) -> u64 {
         if self.total <= bytes {
-            // The tail begins at an entry that was appended before this process started. Its index
-            // is unknown, so retain everything.
+            // This process has not appended more than `bytes` bytes, so the tail reaches back to
+            // entries from before it started. The index at which the tail begins is unknown, so
+            // return 0 to retain everything.
             return 0;
         }
         let bytes_before = self.total - bytes;
@@ -432,8 +436,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let after = last.map(|id| id.index);
         let first = after.map_or(0, |index| index + 1);
-        // Applied entries are committed and must never be truncated. If the leader asks for that,
-        // it lacks a committed entry, which it must have lost to disk corruption.
+        // An applied entry is committed, and must never be truncated. If the leader asks to
+        // truncate one, then the leader lacks a committed entry. It can only have lost that entry
+        // through disk corruption.
         if self.shared.is_durable(first) {
             let reason = format!(
                 "refusing to truncate: entry {first} is applied here, but the leader does not \

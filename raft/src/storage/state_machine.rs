@@ -67,14 +67,15 @@ pub struct CommittedEntry {
 /// Methods may block on storage: slow calls are made on a blocking thread. They are never called
 /// concurrently.
 pub trait StateMachine: Send + 'static {
-    /// Returns the filter for commands that are still accepted when disk space is low: those that
-    /// free or end something, and those that are rare and small.
+    /// Returns the filter that selects the commands that are still accepted when disk space is low.
+    /// These are the commands that free or end something, and the commands that are rare and small.
     fn uses_reserve(&self) -> CommandFilter {
         |_| false
     }
 
-    /// Selects the commands that may wait up to 100 ms to share a log entry with another. The filter
-    /// runs for every submitted command, so it must be cheap.
+    /// Returns a filter that selects the deferrable commands. Such a command may wait up to 100 ms,
+    /// so that it can share a log entry with another command. The filter runs for every submitted
+    /// command, so it must be cheap.
     fn is_deferrable(&self) -> CommandFilter {
         |_| false
     }

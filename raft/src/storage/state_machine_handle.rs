@@ -149,12 +149,12 @@ impl StateMachineHandle {
         Ok(handle)
     }
 
-    /// Passes the current value of `leader_term` to the state machine, reading it only after the
-    /// lock is acquired.
+    /// Passes the current value of `leader_term` to the state machine. The value is read only after
+    /// the state machine's lock has been acquired.
     pub(crate) async fn notify_leader_term(&self, leader_term: &Mutex<Option<u64>>) {
         let mut guarded = self.machine.lock().await;
         let term = *leader_term.lock();
-        // `catch_failure` has reported any error.
+        // Ignore the result, because `catch_failure` itself reports any error.
         let _ = self.catch_failure(|| {
             guarded.with(|machine| {
                 machine.set_leader_term(term);
@@ -267,8 +267,9 @@ impl StateMachineHandle {
         result.unwrap_or_else(|error| Err(FatalError::new(error.to_string())))
     }
 
-    /// Runs `operation` and reports a panic, or an error other than damage, as fatal, so that the
-    /// process stops instead of keeping a broken group that looks alive.
+    /// Runs `operation`, and reports any panic or error as fatal, except for an error that is
+    /// caused by damaged rows. A fatal report stops the process, which would otherwise keep a
+    /// broken group that looks alive.
     fn catch_failure<R>(
         &self,
         operation: impl FnOnce() -> Result<R, FatalError>,
@@ -432,7 +433,8 @@ impl StateMachineHandle {
         }
     }
 
-    /// Records that a part has ended with `rows` rows staged in total.
+    /// Records that one part of a snapshot has ended. `rows` is the number of rows staged so far,
+    /// over all parts.
     pub(crate) fn pause_staging(&self, staging_id: u64, from: NodeId, last: LogId, rows: u64) {
         let mut staging = self.staging.lock();
         if staging.staging_id == staging_id {

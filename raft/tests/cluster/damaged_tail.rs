@@ -105,8 +105,8 @@ async fn a_leader_refills_a_damaged_tail_while_another_voter_is_down() {
     assert_recovers(&cluster, &["before", "acknowledged"]).await;
     assert_eq!(cluster.group(A, GROUP).status().term, term, "without an election");
     // Check that B's log was really restored. With A down, B holds the only copy of the
-    // acknowledged entry. B has recovered from the damage, so the group trusts its log after a
-    // restart.
+    // acknowledged entry. Restart B and C: the group must trust B's log, because B has already
+    // recovered from the damage.
     cluster.kill(A).await;
     cluster.kill(B).await;
     restart(&mut cluster, B).await;

@@ -27,7 +27,8 @@ fn frequent_snapshots(config: &mut Config) {
 fn frequent_snapshots_on_one_thread(config: &mut Config) {
     frequent_snapshots(config);
     config.threading = ThreadingMode::Dedicated(1);
-    // These tests block entries on purpose.
+    // These tests deliberately keep entries from committing. Raise the timeout, so that the leader
+    // does not start to reject commands meanwhile.
     config.commit_timeout = 2 * PROGRESS_TIMEOUT;
 }
 
@@ -200,8 +201,7 @@ async fn broken_connection_resends_only_one_snapshot_part() {
 #[tokio::test]
 async fn lost_final_response_does_not_restart_the_snapshot() {
     let (transfers, baseline) = catch_up_by_snapshot(|_| ()).await;
-    // Lose the response to the last part of the snapshot. Chunk 102 belongs to that part, which
-    // starts after chunk 101.
+    // Lose the response to the last part of the snapshot. That part starts at chunk 102.
     let (repeated, chunks) = catch_up_by_snapshot(|network| network.lose_response_at(102)).await;
     assert!(repeated > transfers, "the last part was not retried: {repeated} transfers");
     assert!(chunks < baseline + 40, "{chunks} chunks instead of {baseline}");
@@ -209,7 +209,8 @@ async fn lost_final_response_does_not_restart_the_snapshot() {
 
 #[tokio::test]
 async fn disconnect_during_long_install_resends_one_part_and_waits() {
-    /// Longer than the sender's reconnect timeout.
+    /// How long the installation is blocked. This is longer than the time for which the sender of a
+    /// snapshot tries to reconnect.
     const LONG_INSTALL: Duration = Duration::from_secs(11);
     let mut cluster = Cluster::start(1, frequent_snapshots_on_one_thread).await;
     let lagging = make_follower_lag(&mut cluster, 600).await;

@@ -115,8 +115,9 @@ async fn unstarted_child_is_recovered_on_a_single_survivor() {
     cluster.stop().await;
 }
 
-/// The tables are lost and the parent is restored from a snapshot that predates the split, so the
-/// split is applied again.
+/// A node loses its tables, and restores the parent shard from a snapshot taken before the split.
+/// It therefore applies the split a second time, which gives the new group its initial state again.
+/// A snapshot must replace that outdated state.
 #[tokio::test]
 async fn reapplied_split_state_is_replaced_by_a_snapshot() {
     let (mut cluster, split_state) = cluster_with_split_state().await;

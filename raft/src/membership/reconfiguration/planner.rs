@@ -44,8 +44,8 @@ pub(crate) enum MembershipStep {
     /// These nodes must catch up before they become voters. `None` means that the lag is not known
     /// yet.
     AwaitCatchUp(BTreeMap<NodeId, Option<u64>>),
-    /// These nodes are unreachable, and are either new voters or needed for a quorum of the target
-    /// voters.
+    /// The change must wait for these unreachable nodes. Each of them is either a new voter, or is
+    /// needed for a quorum of the target voters.
     AwaitReachable(NodeSet),
     /// Leadership must move to this node first.
     TransferLeader(NodeId),
@@ -198,8 +198,8 @@ mod tests {
             state.next_step(&target(&[2, 3, 4], &[1])),
             MembershipStep::TransferLeader(NodeId(3))
         );
-        // None of the target voters is a voter yet. They first become voters alongside the leader,
-        // which then transfers leadership.
+        // In this case, none of the target voters is a voter yet. They are first made voters
+        // alongside the leader. The leader then transfers leadership to one of them.
         assert_eq!(
             healthy_state(&[&[1]], &[2]).next_step(&target(&[2], &[1])),
             MembershipStep::SetVoters(nodes(&[1, 2]))

@@ -30,8 +30,9 @@ impl EntryResult {
                     }
                 })
             }
-            // A discarded entry may still have been committed through another replica. The other
-            // errors should not occur for normal entries; if they do, nothing definite is known.
+            // The outcome is unknown. An entry that this node has discarded may still have been
+            // committed through another replica. The other two errors should not occur for normal
+            // entries, and say nothing definite if they do.
             Some(Err(
                 ClientWriteError::LogEntryDiscarded(_)
                 | ClientWriteError::ChangeMembershipError(_)

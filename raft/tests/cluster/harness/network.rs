@@ -116,7 +116,8 @@ impl TestNetwork {
         self.with_state(|state| state.incoming_snapshots_max)
     }
 
-    /// Updates the snapshots in progress when `to` reads a chunk.
+    /// Records that node `to` has read a chunk of a snapshot of `group`. This tracks which
+    /// snapshots each node is receiving, and the highest number that any node has received at once.
     fn track_incoming(&self, to: NodeId, group: u32, chunk: &[u8]) {
         const END: u8 = 2;
         self.with_state(|state| {

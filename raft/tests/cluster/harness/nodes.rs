@@ -219,7 +219,8 @@ impl Cluster {
         journal.close();
     }
 
-    /// Starts a split-off group on a node, from its split state if it has one.
+    /// Starts group `to`, which was created by a split, on node `id`. If the node already has the
+    /// state that the split left for that group, the group starts from that state.
     pub(crate) async fn start_split(
         &mut self,
         id: NodeId,
