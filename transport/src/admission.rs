@@ -39,8 +39,11 @@ const SURPLUS_STALE_AFTER: Duration = Duration::from_secs(60);
 /// Decides which kind of connection is evicted when a cap is reached.
 ///
 /// While at most `cap / UNAUTHENTICATED_FRACTION` connections are unauthenticated, surplus
-/// connections are evicted first. If unauthenticated ones always went first, one account could hold
-/// nearly all connections, while new clients kept evicting each other.
+/// connections are evicted first. These are the connections that an account has beyond its
+/// protected ones.
+///
+/// Unauthenticated connections must not always be evicted first. One account could then hold nearly
+/// all connections, and new clients would keep evicting each other.
 const UNAUTHENTICATED_FRACTION: usize = 8;
 
 /// The connections of one listener. Clones share them.
@@ -343,15 +346,17 @@ impl ConnectionPermit {
         Err(Problem::new(ProblemCode::RateLimited, detail).with_retry_after(Duration::from_secs(1)))
     }
 
-    /// Like [`Self::authenticate`], for a peer that acts for many users: all of its connections are
-    /// protected.
+    /// Like [`Self::authenticate`], for a peer that acts for many users. All of its connections are
+    /// protected from eviction, however many there are.
     pub fn authenticate_backend(&self, account: &str) {
         self.protect(account, usize::MAX);
     }
 
-    /// Marks the connection as protected, or as surplus if `account` already has `protected_max`
-    /// protected connections. Returns false if the account cannot have another connection of either
-    /// kind.
+    /// Marks the connection as protected from eviction. If `account` already has `protected_max`
+    /// protected connections, marks it as surplus instead, which means that it can still be
+    /// evicted.
+    ///
+    /// Returns false if the account cannot have another connection of either kind.
     fn protect(&self, account: &str, protected_max: usize) -> bool {
         let PermitInner { id, outcome, shared } = &*self.0;
         if outcome.evicted.get().is_some() {
@@ -361,7 +366,7 @@ impl ConnectionPermit {
         let Some(mut record) = table.remove(*id) else { return true };
         let mut is_admitted = true;
         if matches!(record.status, Status::Protected { .. }) {
-            // An earlier request on this connection has already made it protected.
+            // Nothing to do: an earlier request has already made this connection protected.
         } else if table.protected_per_account.get(account).is_none_or(|n| *n < protected_max) {
             record.status = Status::Protected { account: account.to_owned() };
             outcome.decide(false);
@@ -375,10 +380,11 @@ impl ConnectionPermit {
         is_admitted
     }
 
-    /// Counts a proxy's connection towards the address of `client` instead of the proxy's address.
-    /// The connection must carry only that client.
+    /// Counts a connection that came through a proxy towards the address `client`, instead of
+    /// towards the proxy's address. The connection must carry the traffic of that client only.
     ///
-    /// Returns false if protected connections already fill the cap of the client's address.
+    /// Returns false if the address `client` is at its connection limit, and all of its connections
+    /// are protected from eviction.
     pub(crate) fn reassign(&self, client: IpAddr) -> bool {
         let PermitInner { id, shared, .. } = &*self.0;
         let client = address_bucket(client);
@@ -395,7 +401,7 @@ impl ConnectionPermit {
 
     /// Completes when the connection is evicted. Every task that holds the permit must then end.
     ///
-    /// Polling this future costs nothing once the connection is protected.
+    /// Once the connection is protected from eviction, polling this future costs nothing.
     pub(crate) async fn evicted(&self) {
         self.0.outcome.decided.cancelled().await;
         if self.0.outcome.evicted.get() != Some(&true) {

@@ -81,9 +81,11 @@ pub struct Config {
     pub proxies: TrustedProxies,
     /// Creates the meters that measure the work of each HTTP connection and slow down its reads.
     pub meters: Option<Arc<dyn ConnectionMeters>>,
-    /// The runtime for TLS handshakes and for HTTP/1.1 connections until they upgrade to WebSocket.
-    /// Defaults to the runtime that calls [`serve`]. HTTP/2 connections move to that calling
-    /// runtime after the handshake, because their streams may carry WebSockets.
+    /// The runtime that runs TLS handshakes, and HTTP/1.1 connections until they upgrade to
+    /// WebSocket. Defaults to the runtime that calls [`serve`].
+    ///
+    /// After its handshake, an HTTP/2 connection moves to the runtime that called `serve`, because
+    /// its streams may carry WebSockets.
     pub background_runtime: Option<runtime::Handle>,
 }
 
@@ -113,8 +115,8 @@ pub struct Limits {
     pub buffered_bytes_per_client_max: usize,
     /// Time allowed from the first packet to the end of the TLS or QUIC handshake.
     pub handshake_timeout: Duration,
-    /// Time allowed for the headers of each HTTP/1.1 request after a connection's first, on top of
-    /// the idle time.
+    /// Time allowed for a client to send the headers of an HTTP/1.1 request, in addition to the
+    /// idle time. It applies to every request except the first on a connection.
     pub header_timeout: Duration,
     /// An HTTP/1.1 connection that has no request for this long is closed gracefully. The close may
     /// come late, but at most twice this time after the last request.

@@ -69,10 +69,11 @@ pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How soon the two ends of an idle WebSocket notice that the other is gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeepAlive {
-    /// They notice within [`KEEPALIVE_TIMEOUT`], at the cost of a ping every 2 s.
+    /// The two ends notice a dead connection within [`KEEPALIVE_TIMEOUT`], at the cost of a ping
+    /// every 2 s.
     Fast,
-    /// They notice within [`SLOW_KEEPALIVE_TIMEOUT`]. This mode lets the radio of a phone sleep
-    /// between pings.
+    /// The two ends notice a dead connection within [`SLOW_KEEPALIVE_TIMEOUT`]. This mode lets the
+    /// radio of a phone sleep between pings.
     Slow,
 }
 
@@ -89,7 +90,7 @@ impl KeepAlive {
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConnectionTimeouts {
-    /// The peer is silent after sending nothing for this long.
+    /// The peer counts as silent once it has sent nothing for this long.
     pub(crate) keepalive: Duration,
     /// How long a blocked write may go without progress.
     pub(crate) write: Duration,

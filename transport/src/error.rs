@@ -10,7 +10,8 @@ use std::time::Duration;
 pub enum Certainty {
     /// The operation definitely had no effect.
     Definite,
-    /// The remote side may have received all, part or none of it.
+    /// The operation's effect is unknown. The remote side may have received all of the data, part
+    /// of it, or none.
     Unknown,
 }
 

@@ -18,11 +18,11 @@ use crate::admission::address_bucket;
 /// The sum of all allowances is bounded, because the number of connections is capped. Most frames
 /// and responses fit within the allowance.
 pub(crate) const ALLOWANCE_BYTES: usize = 64 << 10;
-/// Determines the *headroom*: the amount by which a limit may be exceeded for the results of work
-/// that cannot be undone. The headroom is the limit divided by this value.
+/// A limit divided by this value is its *headroom*. The results of work that cannot be undone may
+/// exceed the limit by the headroom.
 const HEADROOM_DIVISOR: usize = 4;
-/// The total budget divided by this value is the limit for all unauthenticated clients together. It
-/// is also the limit for each application backend.
+/// All unauthenticated clients together may use at most the total budget divided by this value. The
+/// same limit applies to each application backend.
 const LARGE_SHARE_DIVISOR: usize = 4;
 
 /// The client whose share of the budget is charged.

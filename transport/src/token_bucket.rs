@@ -16,7 +16,7 @@ use tokio::time::Instant;
 pub struct TokenBucket {
     per_second: u64,
     burst: u64,
-    /// `None` until the first token is taken.
+    /// The time at which the bucket is full again. `None` until the first token is taken.
     full_at: Option<Instant>,
 }
 

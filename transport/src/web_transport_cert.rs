@@ -19,7 +19,9 @@ use crate::{
     tls::{CertificateHash, certificate_hash, provider},
 };
 
-/// How long each certificate is presented. A page that also knows the next hash can reconnect for
+/// How long the node presents each certificate before it switches to the next one.
+///
+/// A web page that knows the hashes of both the current and the next certificate can reconnect for
 /// at least this long.
 pub const ROTATION_PERIOD: Duration = Duration::from_secs(10 * 24 * 60 * 60);
 /// Tolerated error of a browser's clock, in either direction.

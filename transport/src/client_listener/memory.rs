@@ -15,7 +15,7 @@ use super::{
 /// The in-memory counterpart of a listening socket.
 #[derive(Debug)]
 pub struct MemoryListener {
-    /// The address at which clients find it.
+    /// The address at which clients find this listener.
     pub address: SocketAddr,
     /// The server's end of each new connection, and the client's address.
     pub incoming: mpsc::UnboundedReceiver<(DuplexStream, SocketAddr)>,

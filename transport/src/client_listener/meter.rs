@@ -41,8 +41,10 @@ pub(super) fn poll_metered<F: Future>(
     result
 }
 
-/// Spawns the tasks of a connection's HTTP/2 streams under the connection's meter. These tasks also
-/// route and refuse requests, which is work outside any handler.
+/// Spawns the tasks of a connection's HTTP/2 streams under the connection's meter.
+///
+/// These tasks do more than run handlers: they also route requests and refuse them. Metering the
+/// whole task includes that work.
 #[derive(Debug, Clone)]
 pub(super) struct MeteredExecutor(pub(super) Option<Arc<dyn ConnectionMeter>>);
 

@@ -2,9 +2,13 @@
 //! each phase.
 //!
 //! Each connection has one task. A WebSocket over HTTP/1.1 moves to a task of its own, and the HTTP
-//! task ends. A handshake costs about a millisecond of CPU and a request at least a tenth of that,
-//! so both run on the background runtime. HTTP/2 requests are the exception, because they may carry
-//! WebSockets. Nagle's algorithm is off because frames are already batched before they are written.
+//! task ends.
+//!
+//! Handshakes and requests run on the background runtime, because they are expensive: a handshake
+//! costs about a millisecond of CPU, and a request at least 0.1 ms. HTTP/2 requests do not run
+//! there, because they may carry WebSockets.
+//!
+//! Nagle's algorithm is off because frames are already batched before they are written.
 
 use std::{
     future::poll_fn,
@@ -379,8 +383,8 @@ pub(super) fn http_builder(
     builder
         .http1()
         .timer(TokioTimer::new())
-        // hyper starts this timer when the previous response has been sent, so the timeout must
-        // include the time for which a connection may be idle.
+        // hyper starts the header timeout as soon as the previous response has been sent. The
+        // timeout therefore also runs while the connection is idle, and must allow for that time.
         .header_read_timeout(limits.idle_timeout * 2 + limits.header_timeout)
         .max_buf_size(HEADER_BYTES_MAX)
         .max_headers(HEADERS_MAX);

@@ -23,7 +23,8 @@ const PATH: &str = "/chat";
 /// One stream for the CONNECT request and one for frames.
 const BIDI_STREAMS_MAX: u32 = 2;
 
-/// Waits for the session and its stream. The caller applies the timeout.
+/// Waits for the client to open a WebTransport session and the session's stream. The caller must
+/// apply a timeout.
 pub(super) async fn accept(
     connection: &Connection,
 ) -> Result<((SendStream, RecvStream), WebTransportSession), CloseReason> {
@@ -55,7 +56,8 @@ fn map_closed<T>(accepted: Result<T, quinn::ConnectionError>) -> Result<T, Close
     accepted.map_err(|_| CloseReason::Normal)
 }
 
-/// WebTransport supports only the binary encoding.
+/// Returns whether `request` is for the chat path. It must not ask for any encoding but the binary
+/// one, which is the only one that WebTransport supports.
 fn is_chat_request(request: &ConnectRequest) -> bool {
     request.url.path() == PATH && matches!(request.url.query(), None | Some("encoding=binary"))
 }

@@ -111,8 +111,8 @@ async fn upgrade(State(state): State<Arc<ListenerState>>, mut request: Request) 
 /// Counts one WebSocket against the listener's connection caps.
 struct WebSocketSlot {
     connection: Arc<TcpConnection>,
-    /// `None` if this WebSocket uses the permit of its TCP connection. Only one WebSocket per
-    /// connection can do that.
+    /// The WebSocket's own connection permit, or `None` if it uses the permit of its TCP
+    /// connection. Only one WebSocket per TCP connection can use that connection's permit.
     own_permit: Option<ConnectionPermit>,
 }
 

@@ -1,4 +1,6 @@
-//! The shutdown signal of a frame reader: a per-connection child token, polled only when there is
+//! The shutdown signal of a frame reader.
+//!
+//! Each connection has its own child `CancellationToken`. The reader polls it only when there is
 //! nothing to read.
 
 use std::{

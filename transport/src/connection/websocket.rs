@@ -409,7 +409,8 @@ impl Socket {
 }
 
 impl Writer {
-    /// Charges this writer's blocked frames to a memory budget.
+    /// Sets the memory reservation to which this writer charges its frames while the socket is not
+    /// accepting them.
     pub(crate) fn set_reservation(&mut self, reservation: MemoryReservation) {
         self.reservation = reservation;
     }

@@ -35,8 +35,8 @@ impl PooledClient {
         // transfers are faster if each has its own connection.
         tls.alpn_protocols = vec![ALPN_HTTP11.to_vec()];
         let client = client_builder(&tls)
-            // This resolver allows private addresses. It is used only because it limits the number
-            // of addresses that are tried.
+            // This client may connect to private addresses, so that check is turned off. The
+            // resolver is still used, because it limits the number of addresses that are tried.
             .dns_resolver(ssrf::CheckedResolver { allow_private: true })
             .connect_timeout(CONNECT_TIMEOUT)
             .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)

@@ -64,7 +64,8 @@ pub(super) async fn check_proxied(name: &str) -> Result<(), Error> {
     is_allowed.then_some(()).ok_or(Error::PrivateAddress)
 }
 
-/// Keeps the first addresses of each IP version, in their order.
+/// Keeps the first `ADDRESSES_PER_FAMILY_MAX` addresses of each IP version, in their original
+/// order.
 fn limit_per_family(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let mut v4 = 0;
     let mut v6 = 0;
@@ -124,7 +125,8 @@ fn is_public_v6(address: Ipv6Addr) -> bool {
         // NAT64 and 6to4 embed an IPv4 address.
         [0x64, 0xff9b, 0, 0, 0, 0, high, low] => embedded(high, low),
         [0x2002, high, low, ..] => embedded(high, low),
-        // Teredo, other protocol assignments, documentation.
+        // These ranges are not public: Teredo and other protocol assignments (2001::/23), and the
+        // two ranges for documentation.
         [0x2001, 0..=0x01ff, ..] | [0x2001, 0x0db8, ..] | [0x3fff, 0..=0x0fff, ..] => false,
         // Of the rest, only global unicast (2000::/3) is allocated.
         [first, ..] => first & 0xe000 == 0x2000,

@@ -108,8 +108,10 @@ impl CallQueue {
         state.generation
     }
 
-    /// Starts accepting calls on `channel`. Returns false if the queue was marked down while this
-    /// generation was connecting.
+    /// Starts accepting calls on `channel`.
+    ///
+    /// `generation` is the value that `next_generation` returned for this connection attempt. If
+    /// the queue has been marked down since then, this does nothing and returns false.
     pub(super) fn mark_up(&self, generation: u64, channel: Channel) -> bool {
         let mut state = self.state.lock();
         let current = state.generation == generation;

@@ -49,7 +49,7 @@ const ONE_WAY_TIMEOUTS: u64 = 5;
 pub enum Direction {
     /// The peer connected to this node, and sends requests.
     Inbound,
-    /// This node connected to the peer, which answers.
+    /// This node connected to the peer, and receives the peer's answers.
     Outbound,
 }
 
@@ -61,7 +61,8 @@ pub(super) struct PeerLiveness {
     alive: AtomicBool,
     /// Incremented when the peer is declared dead, which closes all outgoing connections to it.
     disconnects: watch::Sender<u64>,
-    /// Incremented when the peer connects to this node, which cuts the redial backoff short.
+    /// Incremented when the peer connects to this node. This node then dials the peer again without
+    /// waiting for the rest of its backoff.
     recoveries: watch::Sender<u64>,
 }
 
@@ -92,7 +93,8 @@ impl PeerLiveness {
         self.recoveries.send_modify(|n| *n += 1);
     }
 
-    /// Returns the times of the last inbound and the last outbound packet.
+    /// Returns when a packet last arrived from the peer in the inbound direction and in the
+    /// outbound direction, in microseconds.
     fn last_received_us(&self) -> [u64; 2] {
         self.last_received_us.each_ref().map(|time| time.load(Ordering::Acquire))
     }

@@ -64,15 +64,17 @@ impl DialerState {
 /// A short rejection is normal after a restart. If this node's previous process has just exited or
 /// was partitioned, peers still consider that process alive, though for less than half a second.
 pub(super) const DUPLICATE_GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// If two duplicate rejections are further apart than this, the grace period starts again. The
-/// value is at least twice the time of one dial plus its backoff.
+/// If a peer rejects this node as a duplicate, and its previous such rejection was longer ago than
+/// this, `DUPLICATE_GRACE_PERIOD` starts again. The value is at least twice the time of one dial
+/// plus its backoff.
 const DUPLICATE_GAP_MAX: Duration = Duration::from_secs(3);
 const _: () = assert!(
     DUPLICATE_GAP_MAX.as_millis() >= 2 * (DIAL_TIMEOUT.as_millis() + BACKOFF_MAX.as_millis())
 );
 const _: () = assert!(DUPLICATE_GAP_MAX.as_millis() < DUPLICATE_GRACE_PERIOD.as_millis());
 
-/// The times of the first and the latest rejection in a series of duplicate rejections.
+/// Tracks a series of rejections in which a peer says that another process is running as this node.
+/// Holds the times of the first and the latest rejection.
 #[derive(Default)]
 struct DuplicateRejections(Option<(Instant, Instant)>);
 
@@ -120,8 +122,8 @@ impl LaneConnection {
         loop {
             // Subscribe before connecting, so that no disconnect signal is missed.
             let disconnects = self.peer.liveness.disconnects();
-            // Also subscribe to the signal that the peer has come back before connecting. Otherwise
-            // that signal would be missed if the dial fails just before the peer returns.
+            // Before connecting, also subscribe to the signal that the peer has come back.
+            // Otherwise that signal would be missed if the dial fails just before the peer returns.
             let mut recoveries = self.peer.liveness.recoveries();
             match self.open().await {
                 Ok(opened) => {
@@ -156,8 +158,11 @@ impl LaneConnection {
         }
     }
 
-    /// Publishes a peer's rejection of this node. A duplicate rejection counts only after the grace
-    /// period.
+    /// If `failure` says that the peer has rejected this node, publishes the rejection.
+    ///
+    /// A `Duplicate` rejection means that the peer sees another process running as this node. That
+    /// is normal for a moment after a restart, so it is published only once it has lasted for
+    /// `DUPLICATE_GRACE_PERIOD`.
     fn report_rejection(
         &self,
         failure: &PeerConnectionError,
@@ -210,8 +215,9 @@ impl LaneConnection {
                         self.record_reached(remote);
                         return opened;
                     }
-                    // The process that answered at this address is a clone or a stale copy. The
-                    // real node may be at another address.
+                    // The process that answered at this address is a clone of the node, or runs on
+                    // a stale copy of its disk. The real node may be at another address, so keep
+                    // trying.
                     first_failure = opened.err();
                 }
                 Err(failure) => first_failure = first_failure.or(Some(failure)),

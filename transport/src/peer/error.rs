@@ -51,8 +51,9 @@ impl PeerError {
 
     /// Returns whether the peer may have processed the call.
     ///
-    /// A refusal is always reported as definitely having had no effect. If the refusal comes from
-    /// the peer's handler, the caller must instead decide that from the meaning of the error code.
+    /// For `Refused`, the result is always that the call had no effect. That may be wrong if the
+    /// refusal came from the peer's handler. In that case, the caller must judge by the error code
+    /// instead.
     pub fn certainty(&self) -> Certainty {
         match self {
             PeerError::Unreachable | PeerError::Refused(_) => Certainty::Definite,

@@ -358,11 +358,11 @@ impl PeerTransport {
         })
     }
 
-    /// Waits for at most 10 s until every known peer has accepted this node or was found
-    /// unreachable. Returns the reason if a peer rejects this node.
+    /// Waits until every known peer has either accepted this node or been found unreachable, for at
+    /// most 10 s. Returns the reason if a peer rejects this node.
     ///
-    /// Call this before voting in Raft. That ensures that the node never votes if a peer can detect
-    /// that it is a clone or that its disk was rolled back.
+    /// Call this before voting in Raft. A peer may detect that this node is a clone, or that this
+    /// node's disk was rolled back. The node must not vote in that case.
     pub async fn wait_for_admission(&self) -> Option<NodeRejection> {
         let Shared { peers, dialer, .. } = &*self.shared;
         let rejection = || *dialer.rejection.borrow();

@@ -67,10 +67,11 @@ pub(super) struct InboundState {
 }
 
 impl InboundState {
-    /// Records the addresses that the peer `from` has gossiped as candidates for dialing.
+    /// Records the addresses that the peer `from` has gossiped, so that this node can try dialing
+    /// them.
     ///
-    /// In its own gossip, this node passes on only the address that `from` reports for itself, not
-    /// the addresses that `from` has relayed for other nodes.
+    /// Only the address that `from` reports for itself goes into this node's own gossip. Addresses
+    /// that `from` has relayed for other nodes are not passed on.
     fn learn_addresses(&self, from: &Peer, addresses: &[NodeAddress]) {
         let is_valid = |addresses: &&NodeAddress| addresses.address.len() <= ADDRESS_BYTES_MAX;
         for NodeAddress { node, address } in addresses.iter().filter(is_valid) {

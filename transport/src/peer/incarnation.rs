@@ -106,11 +106,12 @@ impl IncarnationTracker {
 }
 
 impl Peer {
-    /// Accepts `incarnation` as the peer's current one and returns its id, or 0 for `None`.
-    /// `is_heard` tells whether packets of the peer still arrive.
+    /// Accepts `incarnation` as the peer's current incarnation. Returns its id, or 0 if
+    /// `incarnation` is `None`. `is_heard` says whether packets from the peer are still arriving.
     ///
     /// # Errors
-    /// If another incarnation is still running, or this one's journal is behind.
+    /// If another incarnation of the peer is still running, or if the new incarnation's journal is
+    /// behind the position that the peer reported earlier.
     pub(super) fn admit_incarnation(
         &self,
         incarnation: Option<Incarnation>,

@@ -23,8 +23,8 @@ use tokio::{
     net::TcpStream,
 };
 
-/// Maximum sockets parked during a partition. The remote ends time out long before this many
-/// accumulate.
+/// The maximum number of sockets that are parked (kept open after their connection was dropped)
+/// during a partition. The remote ends time out long before this many accumulate.
 const PARKED_STREAMS_MAX: usize = 64;
 
 /// The partition switch for one peer.

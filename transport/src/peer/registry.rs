@@ -87,10 +87,11 @@ impl Peer {
         self.failures.lock().clone()
     }
 
-    /// Returns whether the peer has either accepted this node or could not be reached.
+    /// Returns whether this node's attempt to connect to the peer has a result: the peer either
+    /// accepted this node or could not be reached.
     ///
-    /// Returns false while the peer rejects this node, because such a rejection is not final yet.
-    /// This node keeps retrying until the rejection is confirmed.
+    /// A rejection by the peer does not count as a result, because it is not final yet. This node
+    /// keeps retrying until the rejection is confirmed.
     pub(super) fn is_admission_settled(&self) -> bool {
         match &self.failures()[Lane::Raft as usize] {
             Some(failure) => !matches!(failure, PeerConnectionError::Rejected(_)),

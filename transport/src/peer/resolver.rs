@@ -45,7 +45,7 @@ struct Resolution {
 pub struct FallbackAddress {
     /// The peer's `host:port`.
     pub name: String,
-    /// The address to dial while `name` has never resolved.
+    /// The address to dial as long as no lookup of `name` has succeeded.
     pub address: SocketAddr,
 }
 

@@ -225,7 +225,8 @@ async fn certificate_must_match_the_resolved_host_name() {
     let websocket =
         dial::websocket(&other, server.address, Encoding::Text, None).await.unwrap_err();
     assert!(matches!(websocket, DialError::Untrusted { .. }), "{websocket:?}");
-    // Names resolved later are verified too, by all clones.
+    // Set a host name after the TLS configuration has been cloned. The clone must verify the
+    // certificate against that name too.
     let clone = server.tls.clone();
     server.tls.set_resolved_hosts([(server.address, "elsewhere.example".to_owned())].into());
     let quic = dial::quic(&clone, server.address).await.unwrap_err();

@@ -79,7 +79,8 @@ pub(crate) async fn exchange_settings(
                 return Ok(ControlStreams { _local: local, _remote: remote });
             }
             Ok(_) => break,
-            // A QPACK stream arrived before the control stream.
+            // This is not the control stream, but a QPACK stream that has arrived first. Wait for
+            // the next stream.
             Err(web_transport_proto::SettingsError::UnexpectedStreamType(_)) => {}
             Err(error) => return Err(settings_error(error)),
         }

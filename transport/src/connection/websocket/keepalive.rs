@@ -143,8 +143,8 @@ impl KeepAlive {
 /// all connections of this thread share.
 fn ping_time(since: Instant, interval: Duration) -> Instant {
     thread_local! {
-        // Each thread has its own grid, because each simulation runs on its own thread with its own
-        // paused clock.
+        // The start of the time grid to which ping times are rounded. Each thread has its own grid,
+        // because each simulation runs on its own thread with its own paused clock.
         static GRID_START: Instant = Instant::now();
     }
     let latest = since + interval;
