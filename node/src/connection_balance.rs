@@ -32,8 +32,10 @@ use crate::progress;
 /// one decision are spread over the round.
 const ROUND: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node must have been running before clients are sent to it, in case it fails again at
-/// once. This is longer than a round, so the other nodes notice every restart.
+/// How long a node must have been running before clients are sent to it. A node that has just
+/// started may fail again at once.
+///
+/// This is longer than `ROUND`, so that the other nodes notice every restart.
 const WARM_UP: Duration = Duration::from_secs(30);
 /// A node with at most this many connections keeps them all, since they are no burden.
 const CONNECTIONS_MIN: u64 = 100;
@@ -43,16 +45,18 @@ const UNDERLOADED_PERCENT: u64 = 85;
 const FULL_PERCENT: u64 = 90;
 /// In one round, a node moves at most this percentage of its connections.
 const MOVED_PERCENT_MAX: u64 = 2;
-/// In one round, a node moves at most its number of excess connections divided by this value.
+/// In one round, a node moves only a fraction of its excess connections: at most the excess divided
+/// by this value.
 ///
 /// All overloaded nodes decide at the same time. If each moved its whole excess, together they
 /// could send an underloaded node more clients than it lacks.
 const EXCESS_DIVISOR: u64 = 5;
-/// When this node sends clients to another node, that node's load must rise within
-/// `PROGRESS_ROUNDS_MAX` rounds by at least this percentage of this node's load.
+/// The minimum effect that sending clients to another node must have. Within `PROGRESS_ROUNDS_MAX`
+/// rounds, the receiving node's load must rise by at least this percentage of the sending node's
+/// load.
 const PROGRESS_PERCENT_MIN: u64 = 2;
-/// If a node has not gained `PROGRESS_PERCENT_MIN` within this many rounds, no more clients are
-/// sent to it.
+/// The number of rounds within which the load of a node that is sent clients must rise by
+/// `PROGRESS_PERCENT_MIN`. If it does not, no more clients are sent to that node.
 const PROGRESS_ROUNDS_MAX: u32 = 12;
 
 /// Asks a node for its number of connections. The node answers `None` if it currently takes no part
@@ -86,10 +90,10 @@ impl Load {
 /// Tracks whether the clients that are sent to one node actually raise its load.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
-    /// The load of the receiving node when it last rose noticeably, as a percentage of this node's
-    /// load.
+    /// The receiving node's load, as a percentage of this node's load. It is recorded each time
+    /// that the receiving node's load has risen noticeably.
     percent: u64,
-    /// The rounds since then in which clients were moved.
+    /// The number of rounds in which clients were moved since the load last rose noticeably.
     rounds: u32,
 }
 

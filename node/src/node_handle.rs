@@ -97,7 +97,7 @@ pub(crate) struct NodeHandle {
     pub(crate) no_ops: NoOps,
     /// Conversations whose next expiry may have changed.
     pub(crate) retention_hints: RetentionHints,
-    /// The limits at which entries of conversation lists become dormant.
+    /// The thresholds that decide when entries of conversation lists become dormant.
     pub(crate) inbox: DormancyLimits,
     /// The backup service. Set once the node has joined.
     pub(crate) backups: Arc<OnceLock<BackupService>>,
@@ -221,8 +221,9 @@ impl AdminBackend for NodeHandle {
         let waits_for_peers =
             self.has_reachable_peer() && !self.excuses_missing_peers.load(Ordering::Relaxed);
         let is_missing = |id: NodeId| id != self.id && !self.peers.is_alive(id.0);
-        // If this node replaces an old node, it is not ready while the old node is still a voter.
-        // Ignore the groups that have no quorum, because such a group cannot change its voters.
+        // A node that replaces an old node is not ready while the old node is still a voter. Groups
+        // without a quorum are ignored in that check, because such a group cannot change its
+        // voters.
         let can_move = |group: GroupId| {
             let voters = config.replicas(group);
             voters.iter().filter(|voter| !is_missing(**voter)).count() * 2 > voters.len()

@@ -37,7 +37,9 @@ use crate::node_handle::NodeHandle;
 
 /// The pause between two checks, and how long a peer may take to answer one.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// This node gives up its leaderships once a peer has reached more nodes than it has for this long.
+/// If a peer can reach more nodes than this node can, and that lasts this long, this node gives up
+/// its leaderships.
+///
 /// The delay is needed because nodes notice another node's failure at slightly different times.
 const PARTITIONED_AFTER: Duration = Duration::from_millis(400);
 /// How long an `Obstacle` must last before clients are redirected. It is longer than an election,
@@ -46,16 +48,16 @@ const SEND_AWAY_AFTER: Duration = Duration::from_secs(2);
 /// When an `Obstacle` makes this node redirect its clients, the requests to move are spread over
 /// this period. The clients are not served meanwhile.
 const SEND_AWAY_PERIOD: Duration = Duration::from_secs(1);
-/// How long a starting node waits for a connection to nodes that its peers reach but it does not.
+/// How long a starting node waits to connect to a node that its other peers can reach.
 ///
-/// This is longer than DNS answers are usually cached. After this time, the node treats the link as
-/// cut, and accepts its share of the clients anyway.
+/// This is longer than DNS answers are usually cached. After this time, the starting node assumes
+/// that its link to that node is cut, and accepts its share of the clients anyway.
 const MISSING_PEER_WAIT: Duration = Duration::from_secs(120);
 
 /// What one node cannot do at the moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Impairments {
-    /// The members of the cluster that it cannot reach.
+    /// The number of cluster members that the node cannot reach.
     unreachable_nodes: usize,
     /// The number of groups on which the node cannot serve a send or a read.
     unserved_groups: usize,
@@ -96,7 +98,8 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// Tells whether a condition has held in every check for some time.
+/// Tracks since when a condition has been true in every check, to tell whether it has held for a
+/// given period.
 #[derive(Default)]
 struct HeldFor(Option<Instant>);
 
@@ -107,14 +110,15 @@ impl HeldFor {
     }
 }
 
-/// Answers other nodes' requests for this node's impairments from now on.
+/// Registers the handler that tells other nodes what this node cannot do at the moment (its
+/// `Impairments`).
 pub(crate) fn register_requests(node: &NodeHandle) {
     let this = node.clone();
     node.handlers.register(move |_from, _: ImpairmentsRequest| ready(measure(&this)));
 }
 
-/// Runs the checks, and sets `drain_period` while client connections should move to other nodes.
-/// Returns when the node stops.
+/// Periodically checks whether this node can serve its clients. While the clients should move to
+/// other nodes, it sets `drain_period`. Returns when the node stops.
 pub(crate) async fn monitor(
     node: NodeHandle,
     mut config_rx: ClusterConfigWatch,

@@ -36,9 +36,9 @@ pub(crate) async fn disconnect_users_of_unreachable_shards(node: NodeHandle, rou
     loop {
         let started_at = Instant::now();
         let suspects = unreachable_shards(&node);
-        // Check with a read barrier whether each suspect shard is really out of reach. If this node
-        // reaches even one of the shard's followers, it can still read the shard through that
-        // follower.
+        // A shard is suspect if this node cannot reach its leader or most of its voters. This node
+        // may still be able to read such a shard through any follower that it does reach. So check
+        // with a read barrier whether each suspect shard is really out of reach.
         let mut barriers = Vec::new();
         for (_, slots) in &suspects {
             barriers.push(timeout(CHECK_INTERVAL, router.read_barrier(slots.start)));

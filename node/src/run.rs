@@ -547,7 +547,7 @@ impl RunningNode {
     }
 }
 
-/// Connects the compactor to the search index.
+/// Returns the callback with which the compactor compacts the search index.
 fn index_compaction(search: Search, rows: ShardReader) -> CompactIndex {
     Box::new(move || {
         let search = search.clone();
@@ -573,7 +573,8 @@ impl AssetInventory for ServedAssets {
     }
 }
 
-/// Connects the membership controller to the backup service, which is set once the node has joined.
+/// Gives the membership controller access to the backup service. The `OnceLock` is empty until the
+/// node has joined its cluster.
 struct ServedBackups(Arc<OnceLock<BackupService>>, LocalBlobs);
 
 impl LocalBackups for ServedBackups {

@@ -185,8 +185,8 @@ pub struct Backend {
 }
 
 impl Backend {
-    /// Identifies the calling API key for the audit log, on a user route that needs the scope
-    /// `users`.
+    /// Authenticates a request to a user route as coming from the backend. The request must have an
+    /// API key with the scope `users`. The result names that key for the audit log.
     pub(crate) async fn of_user_route(
         state: &ApiState,
         headers: &HeaderMap,

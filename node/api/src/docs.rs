@@ -26,7 +26,8 @@ fn for_each_object(value: &mut Value, visit: &mut impl FnMut(&mut Map<String, Va
     }
 }
 
-/// Limits every integer without a maximum to what all JSON parsers represent exactly.
+/// Gives a `maximum` to every integer schema that has none. The maximum is the largest integer that
+/// all JSON parsers represent exactly.
 fn bound_integers(document: &mut Value) {
     for_each_object(document, &mut |schema| {
         let is_integer = match schema.get("type") {

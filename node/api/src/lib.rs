@@ -358,9 +358,10 @@ pub fn methods_and_paths() -> Vec<(&'static str, &'static str)> {
 
 /// Builds the router for the REST API and the web application. The client listener adds `/chat`.
 pub fn router(state: Arc<ApiState>) -> Router {
-    // This layer moves a request to the background runtime. It runs inside the rate limiting layer.
-    // So a request that the rate limiter refuses never queues on the background runtime, and the
-    // latency that the rate limiting layer measures includes the time spent in that queue.
+    // This layer moves a request to the background runtime. It runs inside the rate limiting layer,
+    // which has two effects:
+    // - A request that the rate limiter refuses never queues on the background runtime.
+    // - The latency that the rate limiting layer measures includes the time spent in that queue.
     let in_background =
         middleware::from_fn_with_state(state.background.clone(), background::run_in_background);
     let api = ROUTES.iter().fold(Router::new(), |router, route| {

@@ -100,9 +100,10 @@ impl Route {
 
     /// Returns the path pattern under which the router serves the route.
     ///
-    /// A user's id can be `me`. A route with a literal `me` in its path would then shadow the
-    /// routes for that user's profile or avatar. Such routes are therefore mounted for every user
-    /// id, and their handlers check the id.
+    /// In `/v1/users/me` and `/v1/users/me/avatar`, `me` stands for the caller. But a real user can
+    /// also have the id `me`, and a route with that literal path would hide the routes for that
+    /// user's profile and avatar. So these paths are mounted with `{user}` in place of `me`, and
+    /// their handlers check the id.
     pub(crate) fn mount_path(&self) -> &str {
         match self.path.as_str() {
             "/v1/users/me" => "/v1/users/{user}",

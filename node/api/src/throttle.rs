@@ -120,8 +120,8 @@ impl RequestThrottle {
         Ok(response.map(body::charge_response))
     }
 
-    /// Charges the rest of a download through an asset link. All asset links of `user` share one
-    /// payer.
+    /// Charges the remaining work of this request, which is a download through an asset link of
+    /// `user`. All asset links of one user are charged to the same payer.
     ///
     /// # Errors
     /// `rate_limited` or `overloaded` if that payer exceeds a limit.

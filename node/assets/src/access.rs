@@ -15,8 +15,8 @@ use store::StoreError;
 
 use super::AssetService;
 
-/// For each queried conversation, checks whether it has a message that references `asset` and that
-/// `user` may read.
+/// For each queried conversation, checks whether `user` may read a message in it that references
+/// `asset`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct IsVisible {
     user: UserId,
@@ -174,8 +174,9 @@ impl AssetService {
         let grant_epoch = self.deps.shards.grant_epoch(to).await?;
         let mut attachments = Vec::new();
         for id in assets {
-            // A grant can remain after its messages are gone, so an existing grant does not prove
-            // that `user` may read the asset. Only the owner may skip the access check.
+            // An asset can remain granted to a conversation after the messages that referred to it
+            // are gone. An existing grant therefore does not prove that `user` may read the asset.
+            // Skip the access check only if the asset is already granted and `user` owns it.
             let asset = match self.deps.shards.asset(*id).await? {
                 Some(asset) if asset.owner == *user && is_granted(&asset, to, grant_epoch) => asset,
                 _ => self

@@ -24,7 +24,8 @@ use super::AssetService;
 /// files.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A request that asks a node which of these assets it has a copy of and is a replica for.
+/// Asks a node which of these assets it stores. The answer includes only the assets for which that
+/// node is one of the replicas.
 #[derive(Serialize, Deserialize)]
 struct ConfirmCopies {
     ids: Vec<AssetId>,

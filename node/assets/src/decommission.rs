@@ -70,9 +70,9 @@ impl AssetService {
     /// if a shard that must be checked does not answer.
     ///
     /// The check starts at `next_slot`, and advances it past the slots that pass. A later call need
-    /// not check those slots again, because their assets stay sufficiently replicated: the other
-    /// nodes keep their copies until all replicas have one, and leave the cluster only after
-    /// passing this check themselves.
+    /// not check those slots again, because their assets cannot lose the copies that were counted.
+    /// The other nodes keep their copies until all replicas have one, and they leave the cluster
+    /// only after passing this check themselves.
     pub async fn depends_on_node(&self, node: u64, next_slot: &mut u16) -> bool {
         while *next_slot < SLOTS {
             yield_now().await;
@@ -107,8 +107,8 @@ impl AssetService {
     }
 }
 
-/// Returns whether asset `id` would be under-replicated without `node`: at most half of the other
-/// `replicas` store it.
+/// Returns whether asset `id` would be under-replicated without `node`. That is the case if, of the
+/// other nodes in `replicas`, at most half have confirmed that they store the asset.
 fn is_under_replicated_without(
     node: u64,
     id: AssetId,

@@ -161,7 +161,7 @@ struct TransferState {
     /// Limits the steps of resumable uploads that are in progress. The limit equals the maximum
     /// number of open uploads in `sessions`.
     steps: FairPool,
-    /// Bodies that are buffered until their checksum is verified.
+    /// Limits the request bodies that are buffered until their checksum is verified.
     checksummed: FairPool,
     /// Downloads in progress: each holds a file or a connection to the object store open.
     downloads: FairPool,

@@ -41,13 +41,13 @@ pub(crate) fn resolve<'a>(declared: &'a str, head: &[u8]) -> &'a str {
         Some(found @ ("image/jpeg" | "image/png" | "image/gif" | "image/webp")) => found,
         Some(found) if is_image_audio_or_video(found) => {
             // `infer` knows only one name per container format. For example, it reports
-            // `audio/webm` as `video/webm`. So if `infer` does not know the declared type, that
-            // type may just be another name for the one that `infer` found.
+            // `audio/webm` as `video/webm`. So a declared type that `infer` does not know may just
+            // be another name for the type that it found.
             let may_be_alias = !is_detectable && is_image == found.starts_with("image/");
             if may_be_alias { declared } else { found }
         }
-        // The content is not an image, audio or video, but for example HTML or a program. Replace a
-        // declared type that would cause it to be served inline.
+        // The content is not an image, audio or video, but for example HTML or a program. If the
+        // declared type would cause such content to be served inline, replace that type.
         Some(_) if is_safe_inline(declared) => DEFAULT_MEDIA_TYPE,
         // `infer` did not recognize the content. Replace the declared type only if it is an image
         // type that `infer` knows. A declared audio or video type is kept, because those formats
@@ -61,8 +61,8 @@ pub(crate) fn resolve<'a>(declared: &'a str, head: &[u8]) -> &'a str {
 /// video. The exceptions are vendor formats, and XML formats such as SVG, which can run scripts.
 pub fn is_safe_inline(media_type: &str) -> bool {
     let essence = essence_of(media_type);
-    // The check for a single slash rejects lists of types such as `image/png;,text/html`, from
-    // which browsers use the last type.
+    // Require exactly one slash, to reject a list of types such as `image/png;,text/html`. Browsers
+    // would use the last type in such a list.
     is_image_audio_or_video(&essence)
         && !essence.contains("xml")
         && !essence.contains("/vnd.")

@@ -104,7 +104,8 @@ impl ObjectStoreClient {
         Self::new(Arc::new(object_store::memory::InMemory::new()), Path::default(), 4)
     }
 
-    /// Appends `name` to the client's prefix.
+    /// Appends `name` to the path prefix, so that all object names are relative to `prefix/name` in
+    /// the bucket.
     pub fn with_prefix(mut self, name: &str) -> Self {
         self.prefix = self.path_of(name);
         self

@@ -120,11 +120,11 @@ impl AssetService {
         matches!(self.current_record(id).await, Ok(None))
     }
 
-    /// Returns those of `ids` for which a linearizable read confirms that they have no record.
+    /// Returns the `ids` that have no asset record, as confirmed by a linearizable read.
     ///
     /// The ids are first filtered by a read that may be stale, so the result can omit an asset that
-    /// was just deleted. Only periodic sweeps use this function, because their next round finds
-    /// such an asset.
+    /// was just deleted. That is acceptable because only periodic sweeps use this function, and
+    /// their next round finds such an asset.
     pub(crate) async fn known_absent(&self, mut ids: Vec<AssetId>) -> Vec<AssetId> {
         // Try a cheap read first. Most assets exist, and any replica can confirm that. Only the
         // rest need a linearizable read.

@@ -72,7 +72,7 @@ pub struct UploadProgress {
 /// The in-memory state of a resumable upload on this node.
 pub(crate) struct UploadSession {
     upload: UploadMetadata,
-    /// `None` once all data has been received.
+    /// The writer of the upload's data. It is `None` once all data has been received.
     writer: Option<UploadWriter>,
     /// Set once all data has been received.
     info: Option<BlobInfo>,
@@ -196,8 +196,8 @@ impl AssetService {
         let Some(upload) = local.load_upload_info(id).await? else { return Ok(None) };
         let writer = UploadWriter::resume(local, id).await?;
         let info = match (&writer, local.open(id).await?) {
-            // The blob is finished, and there is no unfinished one (draft) to resume. This means
-            // that all data had been received before the session was closed or the node stopped.
+            // The blob is finished, and there is no draft (unfinished blob) to resume. So all data
+            // had been received before the session was closed or the node stopped.
             (None, Some(blob)) => {
                 let sha256 = local.digest(&blob).await;
                 sha256.map(|sha256| BlobInfo { size: blob.bytes(), sha256 })

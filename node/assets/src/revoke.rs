@@ -79,8 +79,9 @@ impl AssetService {
     /// Runs revocation rounds forever.
     pub async fn run_revocation(self) {
         loop {
-            // Run the first round at once, and sleep only afterwards. That way even a node that
-            // restarts daily completes a round, which takes about as long as a round of the sweep.
+            // Run the first round at once, and sleep only afterwards, so that even a node that
+            // restarts daily completes a round. A round takes about as long as a round of the asset
+            // sweep.
             self.revoke_all().await;
             sleep(self.unsent_ttl()).await;
         }
@@ -132,7 +133,8 @@ impl AssetService {
         count
     }
 
-    /// Revokes those of a conversation's grants whose assets none of its messages references.
+    /// Revokes the unused grants among `grants`. A grant is unused if no message in conversation
+    /// `id` references its asset.
     async fn revoke_unreferenced(
         &self,
         id: ConversationId,

@@ -446,7 +446,8 @@ mod tests {
         let (fake, id, _) = lost_asset().await;
         let blobs = BlobStore::new(Arc::new(SingleBlobDir(Arc::new(MemoryDisk::default()))), None);
         let mut assets = assets_with_object_store(&fake, None);
-        // Orphans that all share one directory, plus one blob that has a record.
+        // Store many orphans (blobs without a record) in one directory, and also one blob that has
+        // a record.
         let orphans: BTreeSet<AssetId> = (0..2 * FILES_PER_BATCH + 1)
             .map(|number| AssetId::new(number.to_be_bytes().repeat(2).try_into().expect("16")))
             .collect();

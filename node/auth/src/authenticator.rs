@@ -93,8 +93,9 @@ pub struct Authenticator {
     shards: Shards,
     /// Reads users' profiles and sessions, with a cache.
     pub profiles: Profiles,
-    /// Supplies the positions (cursors) at which a new device starts in the user's conversations.
-    /// Such a device is created when an external token first names it.
+    /// Needed to create a new device, which happens when a token of an external issuer first names
+    /// the device. Supplies the positions (cursors) at which that device starts in the user's
+    /// conversations.
     pub lists: Arc<ConversationLists>,
     /// Reserves user ids.
     pub names: NameRegistry,
@@ -332,8 +333,8 @@ impl Authenticator {
         result
     }
 
-    /// Creates the account of an external token unless it exists. Returns the account if it existed
-    /// already.
+    /// Creates the account for an external token's user, unless the account exists. Returns the
+    /// account if it existed before this call, and `None` otherwise.
     ///
     /// # Errors
     /// If the account is deleted, or the token's issuer may not sign in to it.

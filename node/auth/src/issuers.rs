@@ -70,9 +70,10 @@ pub struct ExternalToken {
     /// The device's name in the user's list of sessions. It is the token's `device` claim, or the
     /// issuer's name if there is no such claim.
     pub device_name: String,
-    /// When the token was issued: the claim `iat`, or else `nbf`. A token with neither (`undated`)
-    /// counts as issued when it was first presented, and this is 0 until the authenticator has
-    /// looked that up.
+    /// When the token was issued: the claim `iat`, or else `nbf`.
+    ///
+    /// A token with neither claim (see `undated`) counts as issued when it was first presented. For
+    /// such a token, this field is 0 until the authenticator has looked up that time.
     pub issued_at: Timestamp,
     /// Set if the token has neither an `iat` nor an `nbf` claim.
     pub undated: Option<UndatedToken>,
@@ -153,8 +154,8 @@ impl Issuers {
         }
     }
 
-    /// Returns whether the tokens of the configured issuer `current` may sign in to an account of
-    /// `origin`.
+    /// Returns whether a token from the configured issuer `current` may sign in to an account whose
+    /// origin is `origin`.
     pub(crate) fn opens(&self, current: &str, origin: &AccountOrigin) -> bool {
         origin.admits_issuer(self.name_for(current, origin), self.application() == Some(current))
     }

@@ -223,8 +223,8 @@ impl QueueTicket {
     fn acquire(queue: &Arc<HashQueue>, address: Option<IpAddr>) -> Result<Self, HashQueueFull> {
         let QueueCounts { total, by_address } = &mut *queue.counts.lock();
         let address_count = by_address.get(&address).map_or(0, |(count, _)| *count);
-        // Refuse an address that already holds at least as many places in the queue as are still
-        // free. One address therefore cannot crowd out the others.
+        // Refuse the request if its address already has at least as many requests in the queue as
+        // the queue has free places. This keeps one address from crowding out the others.
         if address_count >= queue.queued_max - *total {
             return Err(HashQueueFull { retry_after: RETRY_AFTER });
         }
@@ -235,8 +235,9 @@ impl QueueTicket {
         Ok(Self { queue: Arc::clone(queue), address, address_permits: Arc::clone(address_permits) })
     }
 
-    /// Acquires a permit from the address's own semaphore, and then a global one. This way, at most
-    /// `running_max` requests of one address are ever queued ahead of another address.
+    /// Acquires a permit from the semaphore of the request's address, and then one from the global
+    /// semaphore. One address thus has at most `running_max` requests at the global semaphore, so
+    /// no more than that can be queued ahead of a request from another address.
     async fn acquire_permits(&self) -> [OwnedSemaphorePermit; 2] {
         let own = Arc::clone(&self.address_permits).acquire_owned().await;
         let running = Arc::clone(&self.queue.running).acquire_owned().await;

@@ -73,7 +73,8 @@ struct ClassLimiters {
 }
 
 impl ClassLimiters {
-    /// For unauthenticated requests, which can only be limited by address.
+    /// Creates the limiters for a class of unauthenticated requests, which can only be limited by
+    /// address.
     fn per_address(name: &'static str, rate: RateLimit) -> Self {
         Self { address: KeyedLimiter::new(name, rate), user: None, device: None }
     }

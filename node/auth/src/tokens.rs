@@ -83,8 +83,10 @@ impl TokenKeySource for Arc<KeySet> {
     }
 }
 
-/// Token keys prepared for use. The newest active key signs, and all keys that are not retired
-/// verify.
+/// The cluster's token keys, prepared for use.
+///
+/// New tokens are signed with the newest active key. Tokens are verified with any key that is not
+/// retired.
 pub struct KeySet {
     /// Activation time, id and key, oldest first.
     signing: Vec<(Timestamp, String, EncodingKey)>,
@@ -324,8 +326,8 @@ impl TokenService {
     ) -> Result<RefreshToken, TokenError> {
         let keys = self.keys.current();
         let input = [SUCCESSOR_DOMAIN, presented.as_bytes()].concat();
-        // Prefer the key that authenticated the token, so that a key rotation between retries does
-        // not change the result.
+        // Derive the successor with the key that authenticated the presented token, if possible. A
+        // retry then gets the same successor, even if the keys were rotated in between.
         let key = keys
             .refresh_mac_key(presented)
             .or(keys.refresh_mac_keys.last())

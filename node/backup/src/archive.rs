@@ -95,14 +95,15 @@ pub(crate) fn newest_segment(archive: &BackupRepository) -> Result<Option<Manife
 pub(crate) fn segments_after(all: &[ArchiveSegment], started_at_ms: u64) -> &[ArchiveSegment] {
     let (before, after) =
         all.split_at(all.partition_point(|segment| segment.at_ms <= started_at_ms));
-    // If no segment is older than the backup, the archive started after the backup did. The entries
-    // in between may be missing, so nothing can be replayed.
+    // If the archive has no segment from before the backup, archiving began only after the backup
+    // had started. The log entries between those two moments may be missing, so nothing can be
+    // replayed.
     let Some(last) = before.last() else { return &[] };
     &after[..after.partition_point(|segment| segment.since_ms == last.since_ms)]
 }
 
-/// Returns the time ranges within which a restore can target any point in time. `backup_times`
-/// yields the start and end of each backup, oldest first.
+/// Returns the time ranges that allow a point-in-time restore: a restore can target any moment
+/// within them. `backup_times` yields the start and end of each backup, oldest first.
 pub(crate) fn restore_windows(
     all: &[ArchiveSegment],
     backup_times: impl Iterator<Item = (u64, u64)>,

@@ -321,8 +321,8 @@ async fn copy_meta_rows(
     paced.run(copy).await
 }
 
-/// Returns whether the row is read in the second pass: the users and assets that conversations
-/// refer to.
+/// Returns whether the row belongs to a user or an asset. Conversations refer to such rows, so a
+/// backup reads them again in its second pass.
 fn is_user_row(key: &Key) -> bool {
     match key {
         Key::User(_)

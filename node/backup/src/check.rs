@@ -41,8 +41,9 @@ pub struct CheckReport {
     pub users: u64,
     /// Number of assets.
     pub assets: u64,
-    /// Number of user rows to correct because they may be newer than the conversations that they
-    /// refer to. A restore writes the corrections; a check only counts them.
+    /// The number of user rows that need a correction, because they may be newer than the
+    /// conversations that they refer to. A restore writes the corrections; a check only counts
+    /// them.
     pub reconciled: u64,
     /// Descriptions of the first 50 problems. Empty if the state is consistent.
     pub problems: Vec<String>,
@@ -541,7 +542,8 @@ impl StateChecker<'_> {
         value: &[u8],
     ) -> Result<Result<(), DecodeError>, StoreError> {
         let blocks = self.tables.get(&keys::blocks(ConversationId::direct(user, other)))?;
-        // A row that does not decode is reported when its own slot is checked.
+        // Ignore a blocks row that cannot be decoded. It is reported when the slot that it is
+        // stored in is checked.
         let blocks = blocks.and_then(|row| row::decode_blocks(&row).ok()).unwrap_or_default();
         Ok(row::decode_block_list_entry(value).map(|entry| {
             if entry.changed_at > blocks.changed_at {

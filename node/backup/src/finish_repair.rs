@@ -23,8 +23,12 @@ use crate::BackupService;
 /// How often to check whether there is a repair to finish. A repair can be finished once all of its
 /// shards are running.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum difference between the clocks of two leaders. A repair waits for more than twice
-/// this time.
+/// The assumed maximum difference between the clocks of two leaders.
+///
+/// A repaired shard restarts no sooner than `MembershipLease::FENCING_DELAY` after the repair
+/// began, and that delay is more than twice this value. So even with skewed clocks, messages from
+/// before the repair have timestamps below `started_at_ms + CLOCK_SKEW_MAX_MS`, and messages from
+/// after the restart have timestamps above it.
 const CLOCK_SKEW_MAX_MS: u64 = 10_000;
 /// How many references are fixed concurrently.
 const CONCURRENCY: usize = 64;

@@ -31,13 +31,13 @@ use crate::repository::BackupRepository;
 /// data chunks determine where the index is split. So when a data chunk is rewritten, only the
 /// index chunk that lists it changes.
 const INDEX_ENTRIES: u16 = 1024;
-/// The maximum length of an index chunk.
+/// The maximum number of entries in an index chunk.
 const INDEX_ENTRIES_MAX: usize = 4096;
 
 /// A key with its value, or with `None` for a tombstone.
 pub(crate) type Entry = (Bytes, Option<Bytes>);
 
-/// The index of each layer, oldest first.
+/// A stack of layers, oldest first. Each layer is represented by its index entries.
 #[derive(Clone, Default)]
 pub(crate) struct Layers(Vec<Vec<IndexEntry>>);
 
@@ -184,7 +184,8 @@ impl MergedLayers {
         Ok(None)
     }
 
-    /// Returns the newest entry of the next key.
+    /// Returns the entry for the next key in order. If several layers have that key, the entry of
+    /// the newest layer is returned.
     fn next_entry(&mut self) -> Result<Option<Entry>, Error> {
         for cursor in &mut self.cursors {
             while cursor.key().is_none()

@@ -37,7 +37,7 @@ pub struct Losses {
 pub struct SkippedFile {
     /// The file and what is wrong with it.
     pub problem: String,
-    /// What the restored cluster lacks because of it.
+    /// What the restored cluster lacks because the file was skipped.
     pub lost: String,
 }
 
@@ -61,7 +61,7 @@ pub(crate) enum RowKind {
 }
 
 impl Losses {
-    /// Records that a file was skipped, unless that is known already.
+    /// Records that a file was skipped, unless the same loss has already been recorded.
     pub(crate) fn add_file(&mut self, error: &Error, lost: String) {
         let problem = match error {
             // Use only the description, without the error's advice to restore an older backup.
@@ -76,7 +76,8 @@ impl Losses {
 }
 
 impl RowGap {
-    /// Creates a gap in the shard `group`, which has `shard_slots`.
+    /// Creates the record of a range of lost rows, `keys`, in the shard `group`. `shard_slots` are
+    /// all slots of that shard.
     pub(crate) fn new(
         group: GroupId,
         shard_slots: Range<u16>,

@@ -140,8 +140,8 @@ pub(crate) async fn push(
     let mut stats = TransferStats::default();
     for name in in_upload_order(local.keys().filter(|name| remote.get(*name) != local.get(*name))) {
         // Check a chunk before uploading it, because a damaged copy in the mirror would never be
-        // replaced. Files are compared only by length, and the chunk has the same length after it
-        // has been repaired locally.
+        // replaced. The mirror compares files only by length, and a later repair of the local chunk
+        // does not change its length.
         if let Some(chunk) = chunk_name(name) {
             let chunk = DataChunkRef { name: chunk, bytes: local[name] };
             let is_mirrored = remote.contains_key(name);
@@ -183,8 +183,11 @@ pub(crate) async fn push(
 /// Checks a chunk before it is uploaded, and fails if it is damaged.
 ///
 /// A chunk that cannot be read with the repository's key is not necessarily damaged: it may belong
-/// to a backup that uses another key. So an unreadable chunk passes the check if the directory has
-/// such a backup, and the upload would not overwrite a copy that is already in the mirror.
+/// to a backup that uses another key. An unreadable chunk therefore passes the check if both of
+/// these hold:
+///
+/// - The directory has a backup whose manifest cannot be read either.
+/// - The mirror has no copy of the chunk yet, so the upload overwrites nothing.
 fn check_upload(
     repo: &BackupRepository,
     chunk: &DataChunkRef,

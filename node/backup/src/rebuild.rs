@@ -163,8 +163,8 @@ impl BackupReader<'_> {
         let last = replay.last_segment().unwrap_or(*self).cluster_config()?;
         if last.shards.len() > config.shards.len() {
             // A shard was split during the replay, so take the shards from the last segment's
-            // config. Take its feature level too, because a split depends on the level at which it
-            // was made.
+            // config. Take the feature level from that config too, because how a split works
+            // depends on the feature level at the time of the split.
             config.shards = last.shards;
             config.raised = last.raised;
         }
@@ -307,9 +307,10 @@ impl BackupReader<'_> {
         let mut all_skipped = Vec::new();
         for (kind, base, restored) in parts {
             let (read, skipped) = self.read_layers(restored, sink)?;
-            // The stored checksum covers the rows as the backup's first pass read them, which are
-            // in `base`. If the second pass changed these rows, `restored` differs from `base`.
-            // Then `base` must be read too, in order to verify the checksum.
+            // A backup reads the rows in two passes. `base` holds the rows from the first pass,
+            // which are the ones that the stored checksum covers. `restored` differs from `base` if
+            // the second pass changed those rows. In that case `base` must be read too, in order to
+            // verify the checksum.
             let is_summed = base == restored;
             if is_summed {
                 summary += read;

@@ -49,14 +49,16 @@ use super::salvage::can_replay;
 use super::time::rfc3339_millis;
 use super::{Error, archive};
 
-/// Returns the holders to record for the assets of a slot.
+/// A function that maps a slot to the nodes that store the data of that slot's assets in the
+/// restored cluster. The restore writes these nodes into each asset's `holders`, in place of the
+/// old cluster's holders.
 pub(crate) type HoldersOfSlot<'a> = &'a dyn Fn(u16) -> BTreeSet<Holder>;
 
 /// The archive segments needed to roll a backup forward to a target time.
 pub(crate) struct LogReplay {
     repo: BackupRepository,
-    /// The segments, oldest first. The last one is the first that started at or after the target
-    /// time, if such a segment exists.
+    /// The archive segments, oldest first. The list ends with the first segment that started at or
+    /// after the target time, if there is such a segment.
     segments: Vec<Manifest>,
     /// Index of the last segment that is applied in full.
     last_full: Option<usize>,
@@ -64,7 +66,8 @@ pub(crate) struct LogReplay {
     backup_ended_at_ms: u64,
 }
 
-/// A shard's log index for its conversations, and the one for its users and assets.
+/// Two log indexes of one shard: one applies to the shard's conversations, and the other to its
+/// users and assets.
 #[derive(Clone, Copy)]
 struct ShardIndexes {
     conversations: u64,
@@ -75,9 +78,9 @@ struct ShardIndexes {
 struct ReplayBounds {
     /// Entries up to here are already in the backup.
     base: ShardIndexes,
-    /// Entries up to here are applied regardless of their timestamps.
+    /// Entries up to these log indexes are applied regardless of their timestamps.
     consistent: ShardIndexes,
-    /// Entries after this are never applied.
+    /// Entries with a higher log index are never applied.
     last: ShardIndexes,
     /// The key ranges whose rows the restore has skipped because of damaged chunks. The list covers
     /// all shards.
@@ -106,9 +109,10 @@ struct ShardReplays<'a> {
 }
 
 impl LogReplay {
-    /// Selects the segments that lead from `backup` to the state at `to_ms`, or as far as the
-    /// archive reaches. Selects none if there is no archive or the backup did not start before
-    /// `to_ms`.
+    /// Selects the archive segments to replay on top of `backup`, to reach the state at `to_ms`. If
+    /// the archive ends earlier, the segments up to its end are selected.
+    ///
+    /// Selects none if there is no archive, or if the backup started at `to_ms` or later.
     pub(crate) fn plan(
         repo: &BackupRepository,
         backup: &Manifest,
@@ -171,9 +175,11 @@ impl LogReplay {
                 Err(Error::NotFound { .. }) => {}
                 Err(error) => {
                     // This segment is damaged. Replay the intact segments before it only if they
-                    // reach past the end of the backup. Otherwise the target would be a time at
-                    // which the backup was still running, and a restore to that time would select
-                    // an earlier backup.
+                    // reach past the end of the backup.
+                    //
+                    // If they end earlier, the replay would stop at a time when the backup was
+                    // still running. A restore to such a time would select an earlier backup
+                    // instead of this one.
                     let has_replay = intact_ms > backup.ended_at_ms;
                     let at =
                         rfc3339_millis(if has_replay { intact_ms } else { backup.started_at_ms });
@@ -257,7 +263,8 @@ impl LogReplay {
         }
     }
 
-    /// Returns the replay bounds for a group whose rows are at `base`.
+    /// Returns the bounds for replaying the log of `group`. `base` holds the log indexes that the
+    /// group's rows reflect before the replay.
     fn bounds(&self, group: GroupId, base: ShardIndexes) -> Result<ReplayBounds, Error> {
         let indexes_in =
             |segment: Option<&Manifest>| Some(ShardIndexes::from_section(segment?.group(group.0)?));
@@ -299,8 +306,8 @@ impl LogReplay {
         shards.all.values_mut().try_for_each(ShardReplay::apply)
     }
 
-    /// Starts replaying the groups that the entry at `index` split off. They inherit `past_target`
-    /// from their parent.
+    /// Starts replaying the groups that the entry at `index` split off. Each new group inherits its
+    /// parent's `past_target`, which says whether the replay has passed the target time.
     fn open_split_groups(
         &self,
         splits: Vec<(GroupId, Range<u16>)>,
@@ -344,7 +351,7 @@ impl ShardIndexes {
 }
 
 impl ReplayBounds {
-    /// Returns whether a command of the entry at `index` is applied.
+    /// Returns whether the replay applies `command`, which belongs to the log entry at `index`.
     fn includes(&self, command: &Command, index: u64, past_target: bool) -> bool {
         match command {
             Command::User { .. }
@@ -380,7 +387,9 @@ impl ReplayBounds {
     }
 }
 
-/// Returns whether a command with an earlier timestamp may depend on this one.
+/// Returns whether other commands may depend on `command`, for example because it creates an
+/// account. Such a command is replayed even if it is stamped after the target time, because
+/// leaders' clocks differ and a dependent command may have an earlier timestamp.
 fn is_dependency(command: &Command) -> bool {
     match command {
         Command::User { command, .. } => command.creates_account(),
@@ -452,9 +461,11 @@ impl ShardReplay {
         holders: HoldersOfSlot<'_>,
     ) -> Result<Bytes, DecodeError> {
         let entry = proto::decode_entry(payload)?;
-        // Note when the replay passes the target time. Timestamps are ignored in the segments that
-        // are applied in full. An entry there can seem to be after the target only because its
-        // leader's clock was ahead.
+        // Note when the replay passes the target time.
+        //
+        // The entries up to the index `bounds.consistent.conversations` are in segments that are
+        // applied in full, so their timestamps are ignored. If such an entry seems to be after the
+        // target, that is only because its leader's clock was ahead.
         self.past_target |= index > self.bounds.consistent.conversations && entry.at_ms > to_ms;
         let mut commands = Vec::with_capacity(entry.commands.len());
         for bytes in entry.commands.into_iter().filter(|command| !is_simulated_command(command)) {

@@ -150,7 +150,7 @@ impl PeerRequest for OpenViewOnNode {
 struct OpenedView {
     /// The view's id.
     view: u64,
-    /// The replica, with the position of the view.
+    /// The replica's status, including the log position that the view reflects.
     status: ReplicaStatus,
 }
 

@@ -251,7 +251,8 @@ impl BackupRepository {
         let bytes = ciphertext.len() as u64;
         assert!(bytes <= CHUNK_BYTES_MAX, "a chunk must not exceed the maximum size");
         let path = self.chunk_path(name);
-        // Encryption is deterministic, so any other content under this name is corruption.
+        // Encryption is deterministic, so an intact file with this name must equal `ciphertext`. A
+        // file with any other content is corrupt.
         let is_stored = || fs::read(&path).is_ok_and(|stored| stored == ciphertext);
         if !is_stored() {
             self.check_free_space()?;
@@ -390,9 +391,11 @@ impl BackupRepository {
 
     /// Reads, verifies and decrypts a chunk that a manifest references directly.
     ///
-    /// Unlike [`Self::read`], it also compares the SHA-256, and it never marks the chunk as
-    /// damaged. The mark exists to stop later backups from reusing a chunk without reading it. This
-    /// kind of chunk is always read before it is reused, so it needs no mark.
+    /// Unlike [`Self::read`], it also compares the chunk's SHA-256 with the one in the manifest.
+    ///
+    /// It never marks a chunk as damaged. That mark keeps later backups from reusing a damaged
+    /// chunk without reading it. A chunk that a manifest references directly is always read before
+    /// it is reused, so it needs no mark.
     pub(crate) fn get(&self, chunk: &ChunkRef) -> Result<Chunk, Error> {
         let ciphertext = self.read_ciphertext(chunk.name, chunk.bytes)?;
         if sha256(&ciphertext) != chunk.sha256 {

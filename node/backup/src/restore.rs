@@ -180,7 +180,8 @@ impl RestorePlan {
         Ok(rebuilt)
     }
 
-    /// Repairs the references to rows that were skipped, as a merge does for shards that are lost.
+    /// Repairs references to rows that the restore skipped because they were damaged. A merge makes
+    /// the same repairs for references to lost shards.
     fn repair_references(
         &self,
         staged: &StagedNode<'_>,
@@ -482,7 +483,8 @@ pub(crate) fn plan_with_repository(
         return Err(Error::NotFound { dir: source.dir.clone(), wanted });
     }
     let mut to_ms = match source.backup {
-        // An explicitly named backup is restored without replay.
+        // If a backup was named explicitly, restore just that backup, without replaying the log
+        // archive.
         Some(_) => 0,
         None => source.to_ms.unwrap_or(u64::MAX),
     };
@@ -491,8 +493,8 @@ pub(crate) fn plan_with_repository(
     }
     let replay = LogReplay::plan(&repo, &manifest, to_ms)?;
     // From here on, use the time that the replay actually reaches instead of the requested time.
-    // The other bootstrap nodes are told to restore to that time, and they must select the same
-    // plan as this node.
+    // The other bootstrap nodes will be told to restore to the time that was reached. This node
+    // must plan with the same time, so that all nodes select the same plan.
     let at_ms = replay.until_ms().unwrap_or(to_ms);
     let earlier = plan_from_earlier_backup(source, &repo, &manifest, at_ms)?;
     Ok(earlier.unwrap_or(RestorePlan { repo, manifest, replay, key_file: source.key.clone() }))

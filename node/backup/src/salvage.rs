@@ -186,7 +186,8 @@ fn state_agrees_with_head(
     Ok(has_its_members && has_its_senders && !is_ahead)
 }
 
-/// Puts a notice in the place of each missing message, and returns their seqs.
+/// Stores a notice in place of each message that is missing from the conversation. Returns the seqs
+/// of the replaced messages.
 fn replace_lost_messages(
     tables: &dyn Tables,
     id: ConversationId,
@@ -297,8 +298,9 @@ fn conversation_of(key: &Key) -> Option<ConversationId> {
 
 /// Removes all rows of the users whose accounts are lost.
 ///
-/// For the other users, removes the data that may be incomplete: the queues of their push
-/// registrations, and the indexes of their conversation lists. The indexes are then derived again.
+/// For the other users, removes the data that may be incomplete: their push registrations, with the
+/// queued notifications, and the indexes of their conversation lists. The indexes are then derived
+/// again.
 fn salvage_users(tables: &dyn Tables, slot: u16) -> Result<(), Error> {
     let mut users = Vec::new();
     // In key order, a user's other rows come right after their account row.

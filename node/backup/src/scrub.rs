@@ -102,7 +102,7 @@ async fn save_progress(tables: &Arc<dyn Tables>, progress: ScrubProgress) {
     }
 }
 
-/// Returns the progress after the current slot, starting a new round after the last one.
+/// Advances `progress` to the next slot. After the last slot, a new round starts at slot 0.
 fn advance(progress: ScrubProgress, now: Timestamp) -> ScrubProgress {
     let slot = progress.slot + 1;
     if slot < chat::SLOTS {

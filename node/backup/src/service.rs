@@ -90,8 +90,10 @@ struct ServiceInner {
     deps: BackupDeps,
     started: Instant,
     state: Mutex<RunState>,
-    /// A lock that serializes changes to the log archive. It also caches the list of files in the
-    /// archive's mirror in the object store, once that list is known.
+    /// A lock that serializes changes to the log archive.
+    ///
+    /// The value inside is a cache: the list of files that the archive's mirror in the object store
+    /// has. It is `None` until that list is known.
     archive: tokio::sync::Mutex<Option<mirror::FileIndex>>,
     /// Held during a step of the scrub, and by any task that adds or removes backups. Lock it
     /// before `archive`.
@@ -315,7 +317,8 @@ impl BackupService {
         mirrored.map_err(|error| Error::MirrorFailed(Box::new(error)))
     }
 
-    /// Returns a capture for the current cluster config.
+    /// Collects the inputs for capturing a backup or an archive segment, including the current
+    /// cluster config.
     fn new_capture(&self) -> Result<BackupCapture, Error> {
         let deps = &self.0.deps;
         let config = deps.configured.borrow().clone();
@@ -540,8 +543,8 @@ fn read_mirror_marker(marker: &Path, store: &str) -> Option<u64> {
     newest_ms.parse().ok().filter(|_| recorded_store == store)
 }
 
-/// Sets the gauge for the newest mirrored backup's start time, or to 0 if there is none, so that
-/// alerts fire.
+/// Sets the gauge to the start time of the newest mirrored backup. If there is no such backup, sets
+/// it to 0, so that alerts fire.
 fn set_mirrored_gauge(started_at_ms: Option<u64>) {
     metrics::gauge!("synod_backup_copied_timestamp_seconds")
         .set(started_at_ms.unwrap_or(0) as f64 / 1000.0);

@@ -132,11 +132,12 @@ struct EmptyDiskCheck<'a> {
 }
 
 impl EmptyDiskCheck<'_> {
-    /// Waits until it is certain that no cluster exists yet, or the cluster has accepted this
-    /// disk's key for this node.
+    /// Waits until it is safe to start with an empty disk. That is the case once it is certain that
+    /// no cluster exists yet, or once the existing cluster has accepted this disk's key as the key
+    /// of this node.
     ///
     /// # Errors
-    /// If the cluster knows this node by the key of another disk.
+    /// If the cluster has already registered the key of another disk for this node.
     async fn wait_until_safe(self) -> Result<(), BootError> {
         for attempt in 0u32.. {
             let queries = self.others.iter().map(|node| self.peers.query_bootstrapped(*node));
@@ -382,13 +383,14 @@ mod tests {
         let cases: [(&[Option<bool>], Option<bool>); 7] = [
             (&[], Some(false)),
             (&[EMPTY, EMPTY], Some(false)),
-            // The result is unknown. The checking node and the node that does not respond form a
-            // majority of the three nodes. These two may have bootstrapped a cluster before the
-            // checking node lost its disk.
+            // The result is unknown. Together, this node and the one that does not respond are a
+            // majority of the three. They may have bootstrapped a cluster, after which this node
+            // lost its disk.
             (&[NO_RESPONSE, EMPTY], None),
             (&[NO_RESPONSE, NO_RESPONSE], None),
-            // Likewise, three of five nodes may have bootstrapped a cluster, and two of them may
-            // have lost their disks since.
+            // The result is unknown here too. Three of the five nodes may have bootstrapped a
+            // cluster: the node that does not respond, and two nodes that have lost their disks
+            // since.
             (&[NO_RESPONSE, EMPTY, EMPTY, EMPTY], None),
             (&[EMPTY, HAS_STATE], Some(true)),
             (&[NO_RESPONSE, HAS_STATE], Some(true)),

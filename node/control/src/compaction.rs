@@ -33,7 +33,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest pause after a failed round.
 const RETRY_MAX: Duration = Duration::from_secs(10 * 60);
-/// A round never starts ahead of schedule if the tables have less garbage than this.
+/// The tables must have at least this much garbage for a round to start ahead of schedule.
 const GARBAGE_BYTES_MIN: u64 = 16 << 20;
 /// A round starts ahead of schedule if it would rewrite at most this many bytes for each byte that
 /// it frees.
@@ -105,7 +105,7 @@ pub struct Compactor {
 }
 
 impl Compactor {
-    /// `compact_index` is `None` on a node without a search index.
+    /// Creates the compactor. `compact_index` is `None` on a node without a search index.
     pub fn new(
         config: &Config,
         raft: Raft,
@@ -210,8 +210,8 @@ impl Compactor {
         }
     }
 
-    /// Returns the time since the last round began. A new data directory has no such time yet, so
-    /// the current time is recorded and the result is zero.
+    /// Returns the time since the last compaction round began. If no round is recorded yet, as in a
+    /// new data directory, this records the current time and returns zero.
     async fn since_last_round(&self) -> Duration {
         let now = self.clock.now();
         let path = self.data.join(LAST_ROUND_FILE);

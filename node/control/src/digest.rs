@@ -55,11 +55,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A replica that has not hashed its rows within this time is left out.
 const HASH_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
-/// The maximum rate at which rows are read for hashing. Without a limit, the node would read at
-/// full speed all the time, because a busy group is compared so often.
+/// The maximum rate at which rows are read for hashing.
 ///
-/// The limit applies to table engines that keep no summaries of their rows. It is lifted if a
-/// digest takes too long.
+/// The replicas of a busy group are compared so often that, without a limit, the node would read at
+/// full speed all the time.
+///
+/// The limit applies to table engines that keep no summaries of their rows. It is lifted if
+/// computing a digest takes too long.
 const BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// Minimum time between automatic repairs of one replica. Recurring divergence needs an operator to
@@ -114,11 +116,11 @@ impl Default for DigestSchedule {
 }
 
 impl DigestSchedule {
-    /// Returns for how long the rate limit `bytes_per_second` applies to the computation of one
-    /// digest, if there are `groups` groups.
+    /// Returns how long the computation of one digest is held to the rate `bytes_per_second`. After
+    /// that, it reads its remaining rows at full speed.
     ///
-    /// The digests of all groups share a quarter of `interval_max`. That leaves three quarters for
-    /// reading the remaining rows at full speed.
+    /// A quarter of `interval_max` is divided evenly among the `groups` groups. That leaves three
+    /// quarters of the interval for reading at full speed.
     fn paced_duration(&self, groups: usize) -> Duration {
         self.interval_max / 4 / u32::try_from(groups.max(1)).unwrap_or(u32::MAX)
     }

@@ -83,8 +83,8 @@ pub enum IdentityError {
         /// The name of that node's cluster.
         cluster: String,
     },
-    /// The data directory has files of a node that lost its identity or is rejoining under a new
-    /// one.
+    /// The data directory has files from an earlier node. That node has either lost its identity,
+    /// or is rejoining the cluster under a new identity.
     #[error(
         "{} is left over from an earlier node; run `synod start` if that node was rejoining, \
          or else initialize the cluster in an empty directory",

@@ -53,7 +53,7 @@ pub struct MembershipController {
     pub meta: MetaClient,
     /// Which group owns which slots.
     pub owners: SlotOwners,
-    /// Tells whether files still depend on a leaving node.
+    /// Tells whether a leaving node is still needed for the assets that it stores.
     pub assets: Arc<dyn AssetInventory>,
     /// This node's backups.
     pub backups: Arc<dyn LocalBackups>,

@@ -351,11 +351,11 @@ impl SurvivorDir {
         Ok(())
     }
 
-    /// Returns the initial state of each split-off group that has no log yet.
+    /// Returns the initial state of each group that a split has created, but that has no log yet.
     ///
-    /// The split has either been applied on this node, or will be when the parent's log is applied.
-    /// If recovery skipped such a group, the group would start with the old members and never reach
-    /// a quorum.
+    /// This includes the splits that this node has applied, and those that it will apply when it
+    /// replays the parent's log. Recovery must not skip such a group. The group would otherwise
+    /// start with the old members, and would never reach a quorum.
     fn unstarted_groups(
         &self,
         report: &SurvivorReport,

@@ -145,9 +145,9 @@ impl ShardSupervisor {
     ) -> Result<(), FatalError> {
         let config = self.membership.meta.config();
         let node = self.membership.node;
-        // Read the pending repairs before the inventory, because a repair may finish between the
-        // two reads. In the opposite order, the inventory could be from before the repair finished,
-        // while the repair would no longer be listed as pending.
+        // Read the pending repairs first, and the inventory second, because a repair may finish
+        // between the two reads. In the opposite order, both reads could miss that repair: the
+        // inventory would not show its result yet, and it would no longer be listed as pending.
         let repairs = repair::pending_repairs(&config, node, &*self.tables)?;
         let mut inventory = Inventory::read(&config, &self.owners, &*self.tables, &self.raft)?;
         inventory.active.extend(repairs.into_iter().map(|(group, repair)| (group, repair.slots)));
@@ -212,7 +212,7 @@ impl ShardSupervisor {
         Ok(())
     }
 
-    /// Opens a replica's state machine, which holds its slots from then on.
+    /// Opens a replica's state machine. From then on, the replica holds the slots in `plan`.
     fn open_replica(
         &self,
         config: &ClusterConfig,

@@ -141,8 +141,9 @@ impl Directory {
 
     /// Starts or stops watching each of `users`. The flag is `true` to start and `false` to stop.
     ///
-    /// Whenever a watch is started, `next_changes` reports the user's presence as soon as one of
-    /// their homes can be reached. It does so even if the user was already being watched.
+    /// After a watch is started, `next_changes` reports the user's presence as soon as one of the
+    /// user's homes (the nodes that hold their shard) can be reached. It does so even if the user
+    /// was already being watched.
     pub(crate) fn set_watched(&self, users: Vec<(UserId, bool)>) {
         let mut state = self.0.state.lock();
         users.into_iter().for_each(|(user, is_watched)| state.set_watched(user, is_watched));
@@ -253,9 +254,12 @@ impl Directory {
                     tokio::task::coop::consume_budget().await;
                     continue;
                 }
-                // The peer is overloaded but still has its connections, so this refusal does not
-                // count towards closing the link. Other refusals do count. For example, a node that
-                // is still starting has no connections.
+                // An overloaded peer still has its client connections, so this refusal does not
+                // count towards closing the link. Closing it would make the peer's users count as
+                // offline.
+                //
+                // Other refusals do count. For example, a peer that refuses because it is still
+                // starting has no client connections.
                 Err(PeerError::Refused(reason)) if reason == code::OVERLOADED => {}
                 Err(PeerError::Refused(reason)) if reason == NOT_READY => self.close_link(node),
                 _ if since.elapsed() + RETRY_INTERVAL >= SILENCE_MAX => self.close_link(node),
@@ -369,10 +373,10 @@ impl RemotePresence for Directory {
         let typing = typing.clone();
         let recipients = recipients.to_vec();
         Box::pin(async move {
-            // Wait for the lock that keeps this user's typing indicators in order. If a home is
-            // slow, the user's previous indicator still holds the lock while it waits for its
-            // lookup. In that case, drop the new indicator after a timeout, so that indicators do
-            // not queue up.
+            // Wait for the lock that keeps this user's typing indicators in order. The user's
+            // previous indicator holds that lock while it asks the recipients' homes where they are
+            // connected, and a home may be slow to answer. So that indicators do not queue up, drop
+            // the new one after a timeout.
             let turn = timeout(LOOKUP_TIMEOUT, this.0.typing_order.lock(&typing.user)).await;
             let Ok(turn) = turn else { return };
             let nodes = this.nodes_of(recipients).await;

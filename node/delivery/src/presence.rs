@@ -68,7 +68,8 @@ pub trait RemotePresence: Send + Sync + 'static {
     /// Sends a typing indicator to the other nodes on which `recipients` are connected, without
     /// retries. A user's indicators are sent in the order in which the futures are first polled.
     fn send_typing(&self, typing: &TypingEvent, recipients: &[UserId]) -> BoxFuture<'static, ()>;
-    /// Sends a partial message to the same nodes, without retries, and waits for their answers.
+    /// Sends a partial message to the other nodes on which `recipients` are connected, and waits
+    /// for their answers. Does not retry.
     fn send_partial(
         &self,
         partial: &PartialMessage,
@@ -99,11 +100,11 @@ pub struct Presence {
 struct UpdateState {
     /// The earliest time of the next update.
     next_allowed: Instant,
-    /// The time at which the device disconnected, in Unix milliseconds, if that time cannot be
-    /// written until `next_allowed`.
+    /// The time of a disconnect that is waiting to be written at `next_allowed`, in Unix
+    /// milliseconds.
     ///
-    /// If the device disconnects again meanwhile, this time is raised instead of queuing a second
-    /// update.
+    /// If the device disconnects again during the wait, this time is raised, and no second update
+    /// is queued.
     pending_disconnect: Weak<AtomicU64>,
 }
 
@@ -252,8 +253,8 @@ impl Presence {
         })
     }
 
-    /// Clears the device's pending disconnect update if the minimum interval has passed, so that
-    /// the caller can write it. Otherwise returns the time at which to try again.
+    /// If the minimum interval between updates has passed, clears the device's pending disconnect
+    /// update, which the caller must then write. Otherwise returns the time at which to try again.
     fn try_dequeue_disconnect(&self, identity: &Identity) -> Result<(), Instant> {
         self.with_state(identity, |state, now| {
             if state.next_allowed > now {

@@ -76,7 +76,8 @@ struct Shared {
 /// The requests from sessions that the poller has not handled yet.
 #[derive(Default)]
 struct Requests {
-    /// The calls of [`RemoteEvents::subscribe`], each with the slot of its user.
+    /// The waiting calls of [`RemoteEvents::subscribe`], each with the `user_slot` that was passed
+    /// to it.
     subscribers: Vec<(u16, Waiter)>,
     /// The slots that were passed to [`RemoteEvents::expedite`].
     expedited: BTreeSet<u16>,
@@ -113,8 +114,9 @@ impl RemoteEvents {
         }
     }
 
-    /// Immediately tells the sources of the shards that contain `slots` about newly connected
-    /// users.
+    /// Immediately tells the sources of some shards about newly connected users. A source is the
+    /// replica that this node polls for a shard's events. The shards are those that contain
+    /// `slots`.
     ///
     /// The sources of all other shards learn of these users with the next poll. Their events for
     /// these users may therefore be up to a second late.
@@ -125,10 +127,10 @@ impl RemoteEvents {
         }
     }
 
-    /// Returns, for each shard, a log index up to which every event is already in the sessions'
-    /// mailboxes or recorded there as missed.
+    /// Returns a checkpoint for each shard. A checkpoint is a log index up to which every event has
+    /// either reached the sessions' mailboxes, or has been recorded there as missed.
     ///
-    /// `published` gives these indexes for the local replicas.
+    /// For the shards that this node serves, the indexes come from `published`.
     pub fn checkpoints(&self, published: &AppliedIndexes) -> AppliedIndexes {
         let checkpoint = |(group, origin): (&GroupId, &Origin)| match *origin {
             Origin::Local { after } => Some((group.0, after.max(*published.get(&group.0)?))),
@@ -169,10 +171,12 @@ impl ShardListener for ServedEvents {
     /// If a shard that was already local starts again at a later index, it has installed a snapshot
     /// and skipped events. The function then reports a gap in the events to the sink.
     ///
-    /// A shard that is split off a local shard is local from its first entry on, so no events are
-    /// missed. There is one exception: the parent may still have been replaying entries that this
-    /// node had already received from another node. The new shard then gets no `Origin` here, and
-    /// the [`RemoteEventPoller`] reports a gap for it.
+    /// A shard that is split off a local parent is normally local from its first entry on, so no
+    /// events are missed.
+    ///
+    /// The exception is a parent that is still catching up. This node may already have received the
+    /// parent's events from another node, up to an index beyond the split. The new shard then gets
+    /// no `Origin` here, and the [`RemoteEventPoller`] reports a gap for it.
     fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
         let served = (self.served)();
         let parent = served.iter().find(|(id, range)| *id != group && range.contains(&slots.start));
@@ -182,10 +186,9 @@ impl ShardListener for ServedEvents {
             (Some(Origin::Local { after }), _) if after < index => {
                 self.sink.on_state_replaced(slots);
             }
-            // The shard was split off a local parent at `index`, so make it local too. That is
-            // possible only if the parent's `after` is not beyond `index`. The two logs are
-            // independent from `index` on, so a later index in the parent's log means nothing in
-            // the new log.
+            // This shard was split off a local parent at `index`, so make it local too. Do so only
+            // if the parent's `after` is at most `index`. The two logs are independent after the
+            // split, so a higher index in the parent's log says nothing about the new shard's log.
             (None, Some(Origin::Local { after })) if after <= index => {
                 origins.insert(group, Origin::Local { after: index });
             }

@@ -72,7 +72,8 @@ impl Query for ReadRecipients {
     }
 }
 
-/// Finds the recipients of indicators, and posts them to this node's sessions. Cheap to clone.
+/// Finds the recipients of typing indicators, and posts the indicators to this node's sessions.
+/// Cheap to clone.
 #[derive(Clone)]
 pub struct TypingNotifier {
     session_registry: SessionRegistry,
@@ -96,8 +97,8 @@ impl TypingNotifier {
     ) -> Result<Vec<UserId>, Problem> {
         let mut recipients =
             self.shards.query(ReadRecipients { conversation, from: from.clone() }).await?;
-        // A managed group with two members obeys the blocks that are stored in those members'
-        // direct conversation.
+        // Blocks also apply in a managed group with two members. They are stored in the direct
+        // conversation of those two members, so read them from there.
         if let [low, high] = recipients.as_slice()
             && let pair = ConversationId::direct(low, high)
             && pair != conversation

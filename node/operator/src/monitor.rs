@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKS_BEFORE_LOGGING: u64 = 2;
 /// A lasting quorum loss is logged again after this many checks.
 const CHECKS_BETWEEN_REMINDERS: u64 = 60;
-/// The longest round trip that is measured.
+/// The timeout for measuring the round trip to a peer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of round-trip samples that are kept per peer. Their minimum is reported, so that a
 /// single scheduling delay does not show.

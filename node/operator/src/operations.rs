@@ -80,8 +80,8 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn uptime(&self) -> Duration {
         Duration::ZERO
     }
-    /// If the node is redirecting its clients to other nodes although it has not been drained,
-    /// returns the reason.
+    /// Returns why the node cannot serve clients and is redirecting them to other nodes. Returns
+    /// `None` if it is not redirecting them, or if it does so because it was drained.
     fn cannot_serve(&self) -> Option<String> {
         None
     }
@@ -101,8 +101,9 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn remote_shards(&self) -> Vec<RemoteShardStatus>;
     /// Returns the flag that `has_caught_up` sets.
     fn caught_up_flag(&self) -> &AtomicBool;
-    /// Returns the reasons why it is not yet safe to stop another node, even though this node's
-    /// groups have leaders.
+    /// Returns the reasons why this node does not count as ready yet, even though its groups have
+    /// leaders. An example is a peer that has not connected to it yet. While there is such a
+    /// reason, it is not safe to stop another node.
     fn startup_obstacles(&self) -> Vec<String> {
         Vec::new()
     }
@@ -341,14 +342,16 @@ fn startup_problems(node: &dyn AdminBackend, expected: &BTreeSet<u32>) -> Vec<St
     problems
 }
 
-/// Returns whether a starting node must wait until `shard` has a leader. It must if the group has a
-/// quorum or is the metadata group.
+/// Returns whether a starting node must wait until `shard` has a leader. The node must wait for the
+/// metadata group, and for every other group that has a quorum.
 fn can_elect_or_is_meta(shard: &ShardStatus) -> bool {
     shard.quorum || shard.group == META_GROUP
 }
 
-/// Describes each of `groups` that is not running, has applied nothing, or has no leader although
-/// `needs_leader` says that it needs one.
+/// Describes the problems of `groups`. A group has a problem in these cases:
+/// - It is not running.
+/// - It has applied nothing.
+/// - It has no leader, and `needs_leader` returns true for it.
 fn group_problems(
     groups: &BTreeSet<u32>,
     shards: &[ShardStatus],

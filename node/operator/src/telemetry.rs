@@ -34,7 +34,7 @@ enum SpanKind {
     /// From the arrival of the sender's frame until the outcome of the send is known. This is the
     /// time that the sender waits. The parent of all other spans.
     Send,
-    /// From the leader's timestamp until the message is applied on this node.
+    /// The span from the time at which the leader stamped the message until this node applied it.
     Replicate,
     /// From apply until the local sessions have been notified.
     FanOut,

@@ -4,8 +4,8 @@
 use tokio::time::{Instant, sleep_until};
 use transport::TokenBucket;
 
-/// Limits bursts. Unused bandwidth accumulates for a later burst, up to one second's worth of bytes
-/// divided by this number.
+/// Limits the size of a burst. Unused bandwidth is saved up for later, but only up to
+/// `bytes_per_second / BURST_DIVISOR` bytes.
 const BURST_DIVISOR: u64 = 10;
 
 /// Limits throughput to a number of bytes per second.

@@ -24,9 +24,9 @@ pub trait Clock: Send + Sync + 'static {
 
     /// Returns the time to use when checking whether this node's certificates are valid.
     ///
-    /// It differs from [`Clock::now`] only while the node cannot reach any peer. The node then goes
-    /// by its system clock, because its certificates may be invalid by that clock, and that may be
-    /// why it cannot reach its peers.
+    /// This is the same as [`Clock::now`], except while the node cannot reach any peer. It is then
+    /// the time of the system clock. The reason is that the node may be cut off precisely because
+    /// its certificates are invalid according to the system clock.
     fn certificate_time(&self) -> Timestamp {
         self.now()
     }

@@ -501,7 +501,7 @@ const CACHE_BYTES_MIN: u64 = 1 << 20;
 const PEERS_MAX: usize = 8;
 
 /// Maximum number of names in `advertise.names`. A joining node may request a certificate for eight
-/// names, two of which are its host and its IP address.
+/// names. Its host name and its IP address take two of those, which leaves six.
 const ADVERTISED_NAMES_MAX: usize = 6;
 
 const _: () = assert!(SEGMENT_BYTES_MIN < SEGMENT_BYTES_MAX);

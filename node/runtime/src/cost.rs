@@ -162,11 +162,11 @@ pub async fn pace() {
     }
 }
 
-/// Like tokio's `timeout`, but waits for the payer's debt to be paid off before the timeout starts,
-/// and never during `work`.
+/// Like tokio's `timeout`, for a task that is slowed down while its payer is over budget (in debt).
+/// The task waits for the debt to be paid off before the timeout starts, and never during `work`.
 ///
-/// If the task waited for its debt during `work`, the timeout could expire. The caller would then
-/// conclude that a shard does not answer.
+/// If the task waited during `work`, that wait alone could make the timeout expire. The caller
+/// would then wrongly conclude that a shard does not answer.
 pub async fn paced_timeout<F: Future>(limit: Duration, work: F) -> Result<F::Output, Elapsed> {
     let set_deadline = |has_deadline| {
         METER

@@ -7,13 +7,14 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The maximum size of the reserve, which is otherwise half of the open file limit.
+/// The maximum number of file descriptors that are reserved for the node's own use. The reserve is
+/// half of the open file limit, up to this number.
 ///
 /// The reserve covers the descriptors of the journal, tables, index, threads, peers, pushes, plain
 /// uploads and the operations port.
 const RESERVE_MAX: usize = 2048;
-/// Downloads may have as many files open as the open file limit divided by this number. Resumable
-/// uploads may have the same number open in addition.
+/// The process's limit on open files, divided by this number, is how many files downloads may have
+/// open. Resumable uploads have a separate allowance of the same size.
 const FILES_FRACTION: usize = 16;
 /// The upper bound on open files for transfers, however high the open file limit is. More transfers
 /// would not fit into the memory that connections may hold.

@@ -51,8 +51,11 @@ const QUARANTINE_INFIX: &str = ".damaged-";
 /// How often to poll the disk, for example for free space or for the removal of a quarantined
 /// directory.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The longest time spent verifying suspect tables at startup. Service managers allow ten minutes
-/// for startup. If the time runs out, the next start resumes the verification.
+/// The longest time that a node spends at startup on verifying tables that may be damaged after an
+/// earlier failure.
+///
+/// Service managers allow ten minutes for startup. If this time runs out, the next start resumes
+/// the verification.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// A node's opened stores.
 pub struct NodeStorage {
@@ -107,12 +110,13 @@ pub fn open_survivor(config: &config::Config) -> Result<NodeStorage, StoreError>
 fn data_dir_of(config: &config::Config) -> DataDir<'_> {
     let path = &config.data;
     let storage = &config.storage;
-    // If there is no saved list of peers, guess from the config whether the node has any. Version
-    // 0.2 did not save that list. A cluster that is not static may have gained nodes since
-    // `synod init`, so assume that it has peers.
+    // The saved list of peers may be missing, because version 0.2 did not save one. In that case,
+    // guess from the config whether the node has peers. A cluster that is not static may have
+    // gained nodes since `synod init`, so assume that a node of such a cluster has peers.
     let may_have_peers = !config.is_static_cluster() || config.cluster.nodes.len() > 1;
     let has_peers = load_peers(path).map_or(may_have_peers, |peers| !peers.is_empty());
-    // The marker lives next to the key that identifies this node.
+    // The marker file records that this node has had a journal. It is stored next to the key that
+    // identifies this node.
     let started_marker = Some(if config.is_static_cluster() {
         path.join(STARTED_MARKER)
     } else {
@@ -132,7 +136,7 @@ impl DataDir<'_> {
             .map_or(Ok(()), |marker| create_marker(marker))
     }
 
-    /// Returns the path of the rolled-back marker.
+    /// Returns the path of the marker file which records that this node's disk was rolled back.
     fn rolled_back_marker(&self) -> Option<PathBuf> {
         Some(self.started_marker.as_ref()?.with_file_name(ROLLED_BACK_MARKER))
     }

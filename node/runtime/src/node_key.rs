@@ -55,7 +55,8 @@ pub fn is_inside(file: &Path, directory: &Path) -> bool {
     resolve(file).starts_with(resolve(directory))
 }
 
-/// Resolves the longest prefix of `path` that exists.
+/// Canonicalizes `path`, which need not exist. The longest prefix that does exist is canonicalized,
+/// and the rest is appended unchanged.
 fn resolve(path: &Path) -> PathBuf {
     let resolved = path.ancestors().find_map(|prefix| {
         let rest = path.strip_prefix(prefix).ok()?;
@@ -137,9 +138,9 @@ fn reencrypt(ring: &Path, old: &Path, new: &Path) -> Result<bool, StoreError> {
             _ => {}
         }
     }
-    // Add the new data key before changing the node key. Once the node key has changed, a repeated
-    // call of this function does nothing. So in the opposite order, the data key would never be
-    // added if the rotation were interrupted between the two steps.
+    // Add the new data key before changing the node key, in case the rotation is interrupted
+    // between the two steps. Once the node key has changed, calling this function again does
+    // nothing. So in the opposite order, the data key would never be added.
     sealer.rotate()?;
     sealer.change_node_key(key)?;
     Ok(true)

@@ -15,8 +15,8 @@ use proto::{Problem, ProblemCode};
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio::time::{Instant, timeout_at};
 
-/// An account may take another slot only while the number of free slots exceeds this factor times
-/// the slots that it already holds.
+/// Limits one account's share of the pool. An account that holds `n` slots may take another only if
+/// more than `n * FREE_PER_HELD` slots are free.
 ///
 /// A single account can thus take a quarter of the pool, and each account's share shrinks as the
 /// pool fills.
@@ -54,10 +54,11 @@ impl FairPool {
         Self { subject, usage: Arc::new(Mutex::new(usage)) }
     }
 
-    /// Takes a slot for `account`.
+    /// Takes one of the pool's permits for `account`.
     ///
     /// # Errors
-    /// `rate_limited` when the account holds its share, `overloaded` when others hold all slots.
+    /// If too few permits are free. The code is `rate_limited` if the account already holds its
+    /// share, and `overloaded` if other accounts hold all permits.
     pub fn try_acquire(&self, account: &UserId) -> Result<PoolPermit, Problem> {
         let mut usage = self.usage.lock();
         let held = usage.held.get(account).copied().unwrap_or(0);

@@ -23,7 +23,8 @@ pub static HINTS_DROPPED: LazyLock<Counter> =
 /// Messages that admission control refused.
 pub static SENDS_THROTTLED: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_throttled_total", "reason" => "overloaded"));
-/// Error responses delayed because their address exceeded `limits.rejected`.
+/// Error responses that were delayed because the client's IP address had exceeded
+/// `limits.rejected`, the limit on rejected requests.
 pub static REJECTIONS_THROTTLED: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_throttled_total", "reason" => "rejected_requests"));
 /// How many times a caller had to wait because it exceeded `limits.cpu_ms`.
@@ -44,7 +45,7 @@ pub static ASSET_BYTES_READ: LazyLock<Counter> =
 
 /// Receipts that this node's connections have submitted.
 pub static RECEIPTS: LazyLock<Counter> = LazyLock::new(|| counter!("synod_receipts_total"));
-/// Log commands in which those receipts were proposed.
+/// The log commands in which the receipts counted by `RECEIPTS` were proposed.
 pub static RECEIPT_COMMANDS: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_receipt_commands_total"));
 
@@ -63,8 +64,8 @@ pub static PEER_ASSET_COPIES: LazyLock<Counter> = LazyLock::new(|| peer_requests
 /// the sender can choose any name for a request, and label values must be bounded.
 pub static PEER_UNKNOWN_REQUESTS: LazyLock<Counter> = LazyLock::new(|| peer_requests("unknown"));
 
-/// Registers the counter of one kind of request from other nodes. Keep the handle: this is too slow
-/// to call for each request.
+/// Registers the counter for one kind of request from other nodes. Keep the returned counter,
+/// because registering is too slow to repeat for each request.
 pub fn peer_requests(kind: &'static str) -> Counter {
     counter!("synod_peer_requests_total", "kind" => kind)
 }

@@ -26,7 +26,7 @@ impl TaskSet {
         Self { running: JoinSet::new(), raft: raft.clone(), stop: stop.clone() }
     }
 
-    /// Creates another empty set for the same node.
+    /// Creates a new, empty set of tasks that belongs to the same node as this one.
     pub fn sibling(&self) -> Self {
         Self::new(&self.raft, &self.stop)
     }

@@ -38,8 +38,11 @@ struct WakeQueue {
 }
 
 impl WakeBatcher {
-    /// Delivers queued wakes until `stop` is cancelled. Must run on the same thread as the wrapped
-    /// futures. Returns at once on a multi-threaded runtime, which batches wakes itself.
+    /// Delivers queued wakes until `stop` is cancelled. It must run on the same thread as the
+    /// futures that were passed to `wrap`.
+    ///
+    /// On a multi-threaded runtime this returns at once, because such a runtime batches wakes
+    /// itself.
     pub async fn run_dispatcher(self, stop: CancellationToken) {
         if Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread {
             return;

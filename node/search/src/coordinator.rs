@@ -31,7 +31,7 @@ const POSITIONS_PER_ROUND: usize = 256;
 /// A search stops indexing after this many bytes: about 45,000 messages of 300 bytes.
 const INDEX_BYTES_MAX: usize = 16 << 20;
 
-/// Searches any conversations of the cluster.
+/// Runs searches over the whole cluster, whichever nodes hold the conversations.
 pub struct SearchCoordinator {
     /// This node's index.
     pub local: Search,
@@ -142,8 +142,7 @@ impl SearchCoordinator {
         // conversations.
         let mut to_index = index_bytes_max;
         let mut to_read = index_bytes_max / 8;
-        // Each entry is a node and a shard for which that node has failed to answer during this
-        // search.
+        // The pairs `(node, shard)` for which the node has failed to answer during this search.
         let mut failed = BTreeSet::new();
         let shard_of = |slot| self.cluster.shard_of(slot);
         while to_read > 0 && !positions.is_empty() {
@@ -191,7 +190,8 @@ impl SearchCoordinator {
         Ok(MatchPage { matches, has_next, is_incomplete, encrypted, unavailable })
     }
 
-    /// Returns the reachable replicas of `slot`, in the order in which every node asks them.
+    /// Returns the reachable replicas of `slot`, in the order in which to ask them. That order is
+    /// the same on every node.
     fn replicas(&self, slot: u16) -> impl Iterator<Item = NodeId> {
         let is_reachable =
             |node: &NodeId| *node == self.cluster.node() || self.peers.is_alive(node.0);

@@ -31,7 +31,8 @@ const SEGMENT_MESSAGES_MAX: u64 = 1024;
 /// A segment takes no more messages once building it has cost this much work, as measured by
 /// [`work_bytes`].
 const SEGMENT_BYTES_MAX: usize = 1 << 20;
-/// A segment counts as small if it is below both segment limits divided by this number.
+/// A segment counts as small if it has fewer than `SEGMENT_MESSAGES_MAX / SMALL_DIVISOR` messages
+/// and cost less than `SEGMENT_BYTES_MAX / SMALL_DIVISOR` to build.
 ///
 /// A small segment is rebuilt together with the messages that follow it, so that a conversation
 /// that is searched while it grows does not end up in many small files.
@@ -102,20 +103,21 @@ pub(crate) struct Lookup<'a> {
     pub(crate) from: Seq,
     pub(crate) to: Seq,
     pub(crate) query: &'a SearchQuery,
-    /// Whether to index messages that are not indexed.
+    /// Whether the lookup may add messages to the index. If this is false, the messages that are
+    /// not indexed yet have to be read directly.
     pub(crate) may_index: bool,
 }
 
 /// The result of a [`Lookup`]. It covers the newest part of the requested range, from `first` on.
 pub(crate) enum Found {
-    /// From the message `first` on, only the `candidates` can match.
+    /// The messages from `first` on are indexed. Among them, only the `candidates` can match.
     Indexed { first: SearchHit, candidates: Vec<Seq>, work: Work },
     /// The messages from `first` on are not indexed, and have to be read directly. `is_postponed`
     /// is true if indexing them was put off, and false if they are too few to index.
     NotIndexed { first: Seq, is_postponed: bool },
 }
 
-/// An amount of work, in the unit of [`work_bytes`].
+/// An amount of search work, measured in bytes as [`work_bytes`] counts them.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Work {
     pub(crate) bytes: usize,
@@ -237,10 +239,10 @@ impl Index {
             Ok(()) => drop(catalog.segments.insert(to, segment)),
             Err(error) => {
                 tracing::debug!(%error, "cannot store a part of the search index");
-                // Do not count this work as indexing. A search that has indexed too much stops and
-                // reports an incomplete page, so that the client repeats it. But this segment could
-                // not be stored, so a repeated search would not get any further. The search must
-                // continue instead.
+                // Do not count this work towards the search's limit on indexing. At that limit, a
+                // search stops and reports an incomplete page, and the client repeats the search
+                // with the segments that were stored meanwhile. This segment could not be stored,
+                // so a repeated search would get no further. The search must continue instead.
                 work.unindexed_bytes = 0;
             }
         }

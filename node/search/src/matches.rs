@@ -63,7 +63,8 @@ impl NewestMatches {
         self.overflow
     }
 
-    /// Whether a match at `hit` would change the page.
+    /// Returns whether a match at `hit` is still needed. It is not needed if a newer match has
+    /// already failed to fit on the page.
     pub(crate) fn is_wanted(&self, hit: SearchHit) -> bool {
         self.overflow.is_none_or(|overflow| overflow < hit)
     }

@@ -24,10 +24,11 @@ use super::matches::{NewestMatches, searchable_text};
 use super::scope::Position;
 use super::{Search, SearchHit, SearchMatch, SearchQuery};
 
-/// The limit on the [`Work`] of one request, about 20 ms.
+/// The limit on the [`Work`] of one request. Work is measured in bytes, and this much takes about
+/// 20 ms.
 ///
-/// The request ends after the step that reaches this limit. Its caller is then charged and slowed
-/// down before it can ask for more.
+/// The request ends after the step that reaches this limit. The request's caller is then charged
+/// and slowed down before it can ask for more.
 const REQUEST_BYTES: usize = 1 << 20;
 /// How long a request waits for a replica that is behind.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,7 +45,8 @@ pub(crate) struct FindMatches {
     pub(crate) limit: usize,
     /// See [`NewestMatches::overflow`].
     pub(crate) overflow: Option<SearchHit>,
-    /// Whether to index messages that are not indexed. Otherwise they are read a few at a time.
+    /// Whether the search may index the messages that are not indexed yet. If not, it reads those
+    /// messages directly, a few at a time.
     pub(crate) may_index: bool,
 }
 
@@ -166,8 +168,9 @@ impl Walk<'_> {
             });
             match step {
                 Ok(Some(next)) => pending.extend(next.map(|next| Position { next, ..position })),
-                // These errors mean that the shard has been split or moved in the meantime, or is
-                // waiting for a repair. Decline the slot, as for a replica that is behind.
+                // `None` means that this node's replica is behind or absent. The two errors mean
+                // that the shard has been split or moved in the meantime, or is waiting for a
+                // repair. In all these cases, decline to search the slot.
                 Ok(None) | Err(StoreError::NotLocal { .. } | StoreError::Damaged { .. }) => {
                     declined.insert(position.next.conversation.slot());
                     positions.push(position);

@@ -16,8 +16,10 @@ pub fn register_queries(server: &QueryServer) {
     server.register::<Batch<ReadScope>>();
 }
 
-/// How far back a search has come in one conversation. Of two positions, the one that points to the
-/// newer message compares as greater.
+/// The progress of a search in one conversation, which is searched from the newest message to the
+/// oldest.
+///
+/// Of two positions, the one that points to the newer message compares as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Position {
     /// The newest message that has not been searched yet. The timestamp here is an upper bound: the
@@ -43,8 +45,8 @@ pub(crate) struct ReadScope {
 /// The part of a conversation that a search covers.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ConversationScope {
-    /// The position at which the search starts, or `None` if there is no message before the cursor
-    /// that the member may read.
+    /// The position at which the search starts. It is `None` if the member may not read any of the
+    /// messages before the search's cursor.
     pub(crate) start: Option<Position>,
     pub(crate) is_encrypted: bool,
 }
@@ -75,8 +77,8 @@ impl KeyRead for ReadScope {
     }
 }
 
-/// Finds the newest message that is older than `before`, by binary search. It searches the seqs
-/// from `first` up to, but not including, that of `last`.
+/// Finds the newest message that is older than `before`, by binary search. The search covers the
+/// seqs `first..last.seq`.
 fn newest_before(
     replica: &ShardReader,
     before: SearchHit,
@@ -89,7 +91,8 @@ fn newest_before(
     while low < high {
         let middle = low.midpoint(high);
         let message = replica.messages(last.conversation, MessageRange::single(Seq(middle)))?.pop();
-        // A message that has just expired is missing. Treat it as older than all others.
+        // If the message has just expired, the read finds nothing. Treat such a message as older
+        // than `before`, so that the search continues among the later seqs.
         match message.as_ref().map(SearchHit::from) {
             Some(hit) if hit >= before => high = middle,
             older => (low, newest) = (middle + 1, older),

@@ -48,7 +48,8 @@ fn with_messages(texts: &[&str]) -> Fixture {
     fixture
 }
 
-/// Like [`with_messages`], but then adds enough other messages that a search indexes all of them.
+/// Like [`with_messages`], but also adds enough filler messages to make the conversation worth
+/// indexing, and runs a search that builds the index.
 async fn with_indexed(texts: &[&str]) -> Fixture {
     let fixture = with_messages(texts);
     fixture.fill(40);

@@ -36,7 +36,7 @@ pub struct SearchQuery {
     pub prefix: Option<String>,
     /// The words, in the format of [`join_tokens`].
     words: Vec<String>,
-    /// The phrases with their punctuation, in the same format.
+    /// The quoted phrases, including their punctuation, in the format of `join_tokens`.
     phrases: Vec<String>,
 }
 

@@ -22,10 +22,11 @@ use super::sends::SENDS_IN_FLIGHT_MAX;
 /// How long to wait for the resend of a refused message. If the client sends a different message
 /// after this time, it is assumed to have dropped the refused one.
 const RESEND_TIMEOUT: Duration = OVERLOAD_RETRY_AFTER.saturating_add(Duration::from_secs(1));
-/// Maximum number of conversations that wait for a resend.
+/// Maximum number of conversations in which the connection waits for the client to resend a refused
+/// message.
 ///
-/// At the limit, new messages to all other conversations are refused too, but those conversations
-/// are not added to the waiting ones. So the limit can be exceeded only if messages that were
+/// At the limit, new messages to all other conversations are refused too, and the connection does
+/// not wait for those to be resent. The limit can therefore be exceeded only if messages that were
 /// already in flight are refused.
 const CONVERSATIONS_MAX: usize = SENDS_IN_FLIGHT_MAX;
 

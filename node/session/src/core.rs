@@ -80,8 +80,8 @@ pub(crate) struct Session {
     /// Message operations and change confirmations that await their outcome.
     pending_changes: BTreeMap<Ticket, PendingChange>,
     typing: TypingTracker,
-    /// Whether the connection starts without loading all of the user's conversations. It then
-    /// begins to track a conversation that it has not loaded only when that conversation changes.
+    /// Whether the connection starts without loading all of the user's conversations. A
+    /// conversation that was not loaded is then tracked only from the time at which it changes.
     tracks_lazily: bool,
     /// Messages are sent together with their delivery status (JSON clients).
     with_status: bool,

@@ -51,8 +51,8 @@ pub(crate) struct DevicePosition {
     pub(crate) next: Seq,
     /// The seq of the last message.
     pub(crate) last: Seq,
-    /// Messages that the device sent itself are not delivered to it if their seq is at most this
-    /// one. With 0, none are skipped.
+    /// The device's own messages up to and including this seq are not delivered to it. With 0, none
+    /// are skipped.
     pub(crate) skip_own_until: Seq,
     /// The device's cursor.
     pub(crate) cursor: Watermarks,
@@ -81,12 +81,12 @@ struct ConversationState {
     last_seq: Seq,
     /// See [`DevicePosition::skip_own_until`].
     skip_own_until: Seq,
-    /// The last seq that was skipped, if the client was sent only the conversation's [head](heads)
-    /// instead of a long backlog of messages. Otherwise 0.
+    /// Instead of a long backlog of messages, a client may be sent only the conversation's
+    /// [head](heads). This is the last seq that was skipped in that way, or 0 if none was.
     skipped_to: Seq,
     /// The conversation is in `read_queue`.
     queued: bool,
-    /// The next message may not be sent yet.
+    /// Delivery is paused, so the next message must wait.
     paused: bool,
     /// The first seq that the user may see.
     visible_from: Seq,
@@ -94,8 +94,11 @@ struct ConversationState {
     next_change: ChangeNumber,
     /// The highest change number known to exist.
     last_change: ChangeNumber,
-    /// The changes before this number were skipped, because they seemed to have been made before
-    /// the connection opened. The first hint about a change resets this to 0.
+    /// Changes with a lower number were skipped, because they seemed to have been made before the
+    /// connection opened.
+    ///
+    /// The first hint about a change can correct this: if that change was among the skipped ones,
+    /// `next_change` moves back to it. That hint also resets this field to 0.
     skipped_before: ChangeNumber,
     /// The conversation is in `change_read_queue`.
     change_queued: bool,
@@ -114,7 +117,8 @@ struct ConversationState {
 }
 
 impl ConversationState {
-    /// Advances the first unconfirmed seq and change. Neither moves back.
+    /// Raises the first seq that the device has not confirmed to `seq`, and the first change that
+    /// it has not confirmed to `change`. A value that is already higher is kept.
     fn advance_unconfirmed(&mut self, seq: Seq, change: ChangeNumber) {
         self.first_unconfirmed =
             (self.first_unconfirmed.0.max(seq), self.first_unconfirmed.1.max(change));
@@ -215,7 +219,9 @@ pub(crate) struct DeliveryTracker {
     /// rare.
     unreadable: Option<Box<UnreadableSlots>>,
     prefers_heads: bool,
-    /// The [`heads`] that are yet to be sent.
+    /// The conversations whose backlog was skipped and whose client has yet to be told so. Each is
+    /// listed with its newest seq at the time of the skip, after which delivery continues. See
+    /// [`heads`].
     heads: Vec<(ConversationId, Seq)>,
     loaded: bool,
     caught_up: bool,
@@ -301,9 +307,9 @@ impl DeliveryTracker {
                 is_channel: position.is_channel,
                 trusts_hints: true,
                 next: position.next.max(left),
-                // If the user has rejoined, this connection may have delivered the messages before
-                // `left` during the earlier membership. Those messages exist, even if this replica
-                // does not have them yet.
+                // If the user has left and rejoined, `left` is the seq that this connection would
+                // have delivered next when they left. So the messages before `left` are known to
+                // exist, even if this replica does not have them yet.
                 last_seq: position.last.max(Seq(left.0.saturating_sub(1))),
                 skip_own_until: position.skip_own_until,
                 skipped_to: Seq(0),
@@ -402,8 +408,8 @@ impl DeliveryTracker {
         if own { HintAction::Nothing } else { HintAction::Deliver }
     }
 
-    /// Handles the hint for a message that must be read from the replica, with its current status,
-    /// instead of being delivered from the hint.
+    /// Handles the hint for a message that cannot be delivered straight from the hint. Queues a
+    /// read from the replica instead, which returns the message with its current status.
     pub(crate) fn offer_for_read(&mut self, id: ConversationId, seq: Seq) -> HintAction {
         let Some(state) = self.conversations.get_mut(&id) else { return self.request_refresh(id) };
         state.last_seq = state.last_seq.max(seq);
@@ -493,7 +499,7 @@ impl DeliveryTracker {
         })
     }
 
-    /// Whether the conversation's next message may not be sent yet.
+    /// Whether delivery in the conversation is paused, so that its next message must wait.
     pub(crate) fn is_paused(&self, id: ConversationId) -> bool {
         self.conversations.get(&id).is_some_and(|state| state.paused)
     }
@@ -519,15 +525,21 @@ impl DeliveryTracker {
         self.advance(id);
     }
 
-    /// Whether `seq` is the last message that delivery on this connection has reached, and no
-    /// message that the device has not confirmed was skipped on the way.
+    /// Returns whether delivery on this connection has reached exactly `seq`, without leaving a
+    /// gap.
+    ///
+    /// A gap is left if the client was sent only the conversation's head instead of a backlog, and
+    /// the device has not confirmed the skipped messages.
     pub(crate) fn is_contiguous(&self, id: ConversationId, seq: Seq) -> bool {
         let state = self.conversations.get(&id);
         state.is_some_and(|it| it.next == seq.next() && it.skipped_to <= it.cursor.delivered)
     }
 
-    /// Returns whether the hint for `seq` has yet to arrive and would be redundant, because
-    /// delivery has already passed `seq`. If so, records the hint as seen.
+    /// Returns whether the hint for message `seq` can be skipped, and if so records the hint as
+    /// seen.
+    ///
+    /// A hint can be skipped if it has not been seen yet, but delivery on this connection has
+    /// already passed `seq`.
     pub(crate) fn try_skip_hint(&mut self, id: ConversationId, seq: Seq) -> bool {
         let Some(state) = self.conversations.get_mut(&id) else { return false };
         let redundant = state.last_seq < seq && seq < state.next;
@@ -619,8 +631,9 @@ impl DeliveryTracker {
         self.conversations.get(&id).map(|state| state.unreadable_ranges.clone()).unwrap_or_default()
     }
 
-    /// Returns whether the watermarks have been read from the replica. Once they have, a stale hint
-    /// can no longer move the status backwards.
+    /// Returns whether the conversation's watermarks (how far it has been delivered and read) have
+    /// been loaded from the replica. Once they are loaded, a stale hint can no longer move the
+    /// delivery status backwards.
     pub(crate) fn has_watermarks(&self, id: ConversationId) -> bool {
         self.conversations.get(&id).is_some_and(|state| state.watermarks_read)
     }
@@ -633,9 +646,9 @@ impl DeliveryTracker {
 
     /// Raises the watermarks. Returns their previous value if they changed.
     ///
-    /// `unreadable` has the messages up to the new read watermark that another member could not
-    /// decrypt. It is stored only if the read watermark rises. If the watermark does not rise,
-    /// `unreadable` may be older than the ranges that are already stored.
+    /// `unreadable` holds the messages that another member could not decrypt, up to the new read
+    /// watermark. It replaces the stored ranges only if the read watermark rises, because otherwise
+    /// it may be older than those ranges.
     pub(crate) fn raise_watermarks(
         &mut self,
         id: ConversationId,

@@ -98,7 +98,8 @@ enum Completion {
     Approved(Box<QueuedProposal>, Result<(), Problem>),
     /// A history read has finished. Includes the memory that was reserved for the page.
     History(Ticket, Result<HistoryPage, Problem>, MemoryReservation),
-    /// The user is within `limits.log_bytes` again.
+    /// The user no longer exceeds `limits.log_bytes`, the rate limit on bytes proposed to the Raft
+    /// log.
     LogAvailable,
     /// The node is stopping, or can no longer serve this connection.
     Stop,
@@ -126,7 +127,7 @@ enum DriverEvent {
 
 /// How a connection ends.
 enum Disconnect {
-    /// The server closes it and sends the reason.
+    /// The server closes the connection and sends the reason.
     Close(CloseReason),
     /// The transport failed.
     Failed(TransportError),
@@ -155,8 +156,8 @@ struct Driver {
     /// The last seq of each conversation when the connection opened, held until the positions are
     /// loaded.
     initial_heads: Option<setup::InitialHeads>,
-    /// How up to date the shards' state must be for the first load of the device's positions. Held
-    /// until that load starts.
+    /// How recent the shards' state must be when the device's positions are first loaded. The value
+    /// is taken from here when that load starts.
     first_load: Option<Recency>,
     /// When the client was welcomed.
     opened_at: Timestamp,
@@ -167,8 +168,8 @@ struct Driver {
     /// The messages whose current delivery status is sent to the client once it has caught up. They
     /// are the newest messages of each conversation.
     status_to_resend: Vec<(ConversationId, SeqRanges)>,
-    /// The applied indexes up to which a JSON client has been sent every status update, on this or
-    /// an earlier connection.
+    /// For a JSON client, the applied log index of each group up to which all status updates have
+    /// been sent. Updates that were sent on an earlier connection count too.
     status_sent_through: AppliedIndexes,
     /// The applied indexes up to which all hints have been taken from the mailbox. Once the output
     /// that those hints caused has been encoded, this value is moved to `status_sent_through`.
@@ -201,15 +202,16 @@ struct Driver {
     /// The drain signal. It is held here, and not watched, until the client has authenticated,
     /// because before that the client has no state to move to another node.
     drain: Option<DrainWindow>,
-    /// The other nodes' addresses, held like `drain` until the client has authenticated. Only set
-    /// for binary clients, which can ask for the addresses.
+    /// The addresses of the other nodes. Like `drain`, they are kept here until the client has
+    /// authenticated. Only set for binary clients, which can ask for the addresses.
     node_addresses: Option<NodeAddresses>,
     outcomes: FuturesUnordered<PendingProposal>,
     /// Infrequent operations and signals that the connection waits for.
     background: FuturesUnordered<BoxFuture<'static, Completion>>,
     /// Proposals that wait for the approval of an earlier one.
     approval_queues: ApprovalQueues,
-    /// The total size of the queued proposals and of the proposals whose approval they wait for.
+    /// The total size of the proposals that are held up by an approval: those that are being
+    /// approved, and those that are queued behind them.
     unapproved_bytes: usize,
     /// Keeps this connection's proposals in order across leader changes.
     proposal_order: CommandOrder,
@@ -296,8 +298,8 @@ async fn close(
         if let Some(identity) =
             identity.filter(|identity| !context.session_registry.is_device_connected(identity))
         {
-            // A stopping node skips this write. The node that the client moves to updates its
-            // presence.
+            // If this node is stopping, it does not record the disconnection. The client moves to
+            // another node, which then updates the client's presence.
             signals.stop.run_until_cancelled(context.presence.record_disconnected(&identity)).await;
         }
     };
@@ -711,7 +713,8 @@ impl Driver {
     /// addresses follow, because the client keeps the list for its next failover.
     fn ask_to_move(&mut self, destination: &str, signals: &NodeSignals) {
         let mut addresses = signals.redirects.rotated();
-        // The destination may have been drained since it was chosen.
+        // If the destination is no longer listed, do not ask the client to move. That node may have
+        // been drained since it was chosen.
         let Some(at) = addresses.iter().position(|address| address == destination) else { return };
         addresses.swap(0, at);
         metrics::counter!("synod_connections_asked_to_move_total").increment(1);

@@ -24,14 +24,14 @@ pub(crate) struct Freshness {
     /// For each slot that is not fresh yet, the conversations that have something to send and are
     /// waiting for the slot to become fresh.
     waiting: BTreeMap<u16, BTreeSet<ConversationId>>,
-    /// Conversations whose status is about to be read, with the messages whose status has changed
-    /// in the meantime.
+    /// The conversations whose delivery status is about to be read. Each maps to the messages whose
+    /// status has changed while that read was pending.
     deferred: BTreeMap<ConversationId, SeqRanges>,
 }
 
 impl Freshness {
-    /// Records that a read barrier on `slots` has succeeded. Returns the conversations that
-    /// waited for them.
+    /// Records that a read barrier on `slots` has succeeded. Returns the conversations that were
+    /// waiting for a barrier on any of those slots.
     pub(crate) fn mark_fresh(&mut self, slots: &BTreeSet<u16>) -> Vec<ConversationId> {
         self.fresh.extend(slots);
         slots.iter().filter_map(|slot| self.waiting.remove(slot)).flatten().collect()

@@ -99,7 +99,8 @@ impl RedirectAddresses {
         Self { nodes: watch::channel(addresses).1, entropy }
     }
 
-    /// Returns the addresses to send to one client.
+    /// Returns the node addresses to send to one client. The list is rotated to start at a random
+    /// node, so that clients do not all get the same node first.
     fn rotated(&self) -> Vec<String> {
         let mut addresses = self.nodes.borrow().clone();
         let first = self.entropy.next_u64().checked_rem(addresses.len() as u64);

@@ -25,7 +25,8 @@ impl MoveRequests {
         self.queue.notify_one();
     }
 
-    /// Waits in the queue, and returns the address to move to.
+    /// Puts the calling connection in the queue, and waits until it is asked to move. Returns the
+    /// client address of the node to move to.
     pub(crate) async fn wait(&self) -> String {
         self.queue.notified().await;
         self.destination.lock().clone()

@@ -53,7 +53,7 @@ pub(crate) struct ReadMessages {
     pub(crate) id: ConversationId,
     pub(crate) user: UserId,
     pub(crate) after: Seq,
-    /// Whether to read their delivery statuses too.
+    /// Whether to also read the delivery statuses of the messages.
     pub(crate) with_status: bool,
 }
 
@@ -189,7 +189,7 @@ impl Query for ReadOwnMessages {
     }
 }
 
-/// Returns the conversation's view for `user` if they have ever sent a message in it.
+/// Returns the conversation as `user` sees it, or `None` if `user` has never sent a message in it.
 ///
 /// # Errors
 /// If the conversation's shard cannot be read.

@@ -222,9 +222,9 @@ impl SendPipeline {
             let head = head.insert(self.authorize(id, user, required).await?);
             self.check_not_blocked_in_group(id, head, user).await?;
         }
-        // Refuse an invitation if the inviter is blocked by the other member of a managed group. A
-        // block applies to such a group only while it has two members. So a blocked user could
-        // otherwise escape the block by inviting a third member.
+        // In a managed group with two members, refuse an invitation if the other member has blocked
+        // the inviter. A block applies to such a group only while it has two members. Without this
+        // check, a blocked user could escape the block by inviting a third member.
         if let Command::AcceptInvitation { inviter, .. } = command
             && self.may_be_managed(id)
         {
@@ -241,7 +241,8 @@ impl SendPipeline {
         }
     }
 
-    /// Checks a command that sets the display name or avatar of `caller`. Clearing one needs no quota.
+    /// Checks a command that sets the display name or avatar of `caller`. The storage quota is not
+    /// checked if the command only clears the name or the avatar.
     ///
     /// # Errors
     /// The problem to answer with. The command must not be proposed.
@@ -449,9 +450,8 @@ fn check_link_preview(preview: &chat::LinkPreview) -> Result<(), Problem> {
 
 /// Refuses text that would be slow to display. Reactions are too short to need this check.
 ///
-/// Also refuses custom data with a reserved key. The decoder cannot do that, because the same
-/// decoder reads both binary frames and stored messages, and a stored message may contain such a
-/// key.
+/// Also refuses custom data that has a reserved key. This check cannot be left to the decoder of
+/// binary frames. The same decoder also reads stored messages, which may contain such a key.
 fn check_text(command: &Command) -> Result<(), Problem> {
     match command {
         Command::Send(SendMessage { body, .. }) => {
@@ -508,10 +508,11 @@ async fn await_and_add_to_lists(
         }
         lists.remember_direct(id);
         // Decide whether the message counts against the receiver's limit on new conversations.
-        // Retries of one message must not use up that limit. Without an `adder`, the message
-        // therefore counts only if it was newly accepted. With an `adder`, retries need no special
-        // handling here, because only the command that actually creates the entry in the receiver's
-        // list is counted.
+        // Retries of one message must not use up that limit.
+        //
+        // Without an `adder`, the message counts only if it was newly accepted, which excludes
+        // retries. With an `adder`, the receiver's list counts only the command that actually
+        // creates the list entry, so retries need no special handling here.
         let counts = adder.is_some() || matches!(result, Ok(Outcome::Accepted(_)));
         lists.add_direct_to_lists(sender, receiver, is_unsolicited && counts, adder).await;
     }

@@ -14,7 +14,8 @@ use super::protocol::Ticket;
 /// Limit on a session's unanswered messages. At the limit no further frames are read, so a client
 /// that sends faster than a quorum can write gets backpressure.
 pub(crate) const SENDS_IN_FLIGHT_MAX: usize = 256;
-/// Limit on the remembered messages with an unknown outcome, which may still be committed later.
+/// The maximum number of messages with an unknown outcome that a connection remembers. Such a
+/// message may still be committed later.
 const UNKNOWN_MAX: usize = SENDS_IN_FLIGHT_MAX;
 
 /// A message whose outcome is pending.
@@ -53,8 +54,10 @@ impl PendingSends {
         self.in_flight.get(&ticket)
     }
 
-    /// Removes and returns a message whose result has arrived. If `definite` is false, it may still
-    /// be committed and is remembered as unknown.
+    /// Removes and returns a message whose result has arrived.
+    ///
+    /// If `definite` is false, the message may still be committed. It is then remembered as a
+    /// message with an unknown outcome.
     pub(crate) fn complete(&mut self, ticket: Ticket, definite: bool) -> Option<PendingSend> {
         let pending = self.in_flight.remove(&ticket)?;
         if !definite {

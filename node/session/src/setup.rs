@@ -196,8 +196,8 @@ pub(crate) struct SessionSetup {
     pub(crate) recency: Recency,
     /// The client's resume token, if it is usable.
     pub(crate) resume_from: Option<ResumeToken>,
-    /// The last seq of each conversation when the connection opened. Only set if the messages that
-    /// the device itself sent earlier are not delivered back to it.
+    /// The last seq of each conversation when the connection opened. It is set only for a
+    /// connection that does not get the device's own earlier messages delivered back to it.
     pub(crate) initial_heads: Option<InitialHeads>,
     /// The slots whose initial heads could not be read.
     pub(crate) unreadable_slots: BTreeSet<u16>,
@@ -211,15 +211,16 @@ pub(crate) struct SessionSetup {
 /// Which conversations were loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LoadMode {
-    /// All conversations that the user's list names.
+    /// All conversations in the user's conversation list.
     Full,
     /// Only the conversations that the resume token lists as unconfirmed, or that have changed
     /// since it was issued.
     Resumed,
-    /// The same conversations as `Resumed`. In addition, all conversations of each shard that no
-    /// longer knows what has changed since the token was issued.
+    /// The same conversations as for `Resumed`, plus all conversations in some of the shards. Those
+    /// are the shards that no longer know what has changed since the resume token was issued.
     PartlyResumed,
-    /// All conversations, because the user's shard no longer knows what changed since the token.
+    /// All conversations are loaded, because the user's shard no longer knows what has changed
+    /// since the resume token was issued.
     Reset,
 }
 
@@ -287,11 +288,11 @@ pub(crate) async fn load_positions(
 /// some slots.
 pub(crate) struct ReloadScope {
     pub(crate) slots: Vec<Range<u16>>,
-    /// The conversations that the connection already has a position in. If this is set, all other
-    /// conversations on the user's list are loaded too.
+    /// The conversations in which the connection already has a position. If this is set, the reload
+    /// also covers every conversation on the user's list that is not in this set.
     ///
-    /// It is set only if the user's own slot is among the missed slots, because conversations may
-    /// then have been added to the user's list unnoticed.
+    /// It is set only if the session has missed events of the user's own slot. Conversations may
+    /// then have been added to the user's list without the session noticing.
     pub(crate) tracked: Option<BTreeSet<ConversationId>>,
 }
 
@@ -332,7 +333,7 @@ async fn wait_for_list(
     }
 }
 
-/// Runs `read` for the conversations in `list`.
+/// Reads the device's position in each conversation in `list`, using the query `read`.
 async fn read_positions(
     context: &SessionContext,
     recency: Recency,
@@ -393,7 +394,8 @@ pub(crate) async fn wait_until_readable(context: Arc<SessionContext>, slots: [u1
     }
 }
 
-/// Returns why the connection must end, if it must, retrying until that can be determined.
+/// Returns why the connection must end, or `None` if its session is still active. If the check
+/// fails for another reason, it is retried until there is an answer.
 pub(crate) async fn end_reason(
     context: &SessionContext,
     identity: &Identity,

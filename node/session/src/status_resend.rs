@@ -1,5 +1,5 @@
-//! Selects the messages whose delivery status the node sends again to a JSON client when it does
-//! not know which status updates the client has missed.
+//! Selects the messages whose delivery status is sent again to a JSON client. This is needed when
+//! the node does not know which status updates the client has missed.
 //!
 //! The node selects the newest messages of the client's recent conversations. But the other members
 //! may be so far behind that they have not received or read any of these messages. The node
@@ -25,14 +25,16 @@ use super::SessionContext;
 use super::reads::batch::{ConversationRead, read_conversations};
 use super::setup::RECENT_CONVERSATIONS_MAX;
 
-/// Limits on the newest messages: per conversation, and in total.
+/// Limits on how many of the newest messages have their status sent again: per conversation, and in
+/// total.
 const NEWEST_PER_CONVERSATION_MAX: u64 = 64;
 const NEWEST_TOTAL_MAX: u64 = 256;
 /// How many messages `newest_own` searches for one that the user sent. The search goes backwards
 /// from the seq that all other members have confirmed.
 const LOOKBACK_MAX: u64 = 1024;
 
-/// The user's newest delivered and newest read message, by conversation.
+/// For each conversation, the user's newest message that was delivered, and their newest message
+/// that was read.
 pub(crate) type NewestConfirmed = BTreeMap<ConversationId, SeqRanges>;
 
 /// A query for the messages that members other than `user` received or read during a period.
@@ -49,7 +51,7 @@ pub(crate) struct ReadMissedStatus {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StatusChanges {
     pub(crate) affected: SeqRanges,
-    /// Whether the replica has recorded all changes of the period.
+    /// Whether the replica has a complete record of the period that the query asked about.
     pub(crate) is_tracked: bool,
 }
 
@@ -73,12 +75,14 @@ impl ConversationRead for ReadMissedStatus {
     }
 }
 
-/// Finds the user's newest message that all other members have received, and the newest that they
-/// have all read.
+/// Finds two of the user's own messages: the newest that all other members have received, and the
+/// newest that they have all read.
 ///
-/// Finds nothing if the device has never sent a message in the conversation. It also finds nothing
-/// if the shard knows every status change after `since`, because those changes can then be reported
-/// exactly.
+/// It finds nothing in two cases:
+///
+/// - The device has never sent a message in the conversation.
+/// - The shard still knows every status change after `since`. The exact changes can then be
+///   reported instead.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadNewestConfirmed {
     pub(crate) identity: Identity,
@@ -115,9 +119,11 @@ impl ConversationRead for ReadNewestConfirmed {
     }
 }
 
-/// Finds, in each of `conversations`, the user's newest message that all other members have
-/// received, and the newest that they have all read. `read` names the user and the device; see its
-/// type for the cases in which nothing is found.
+/// Finds two of the user's own messages in each of `conversations`: the newest that all other
+/// members have received, and the newest that they have all read.
+///
+/// `read` names the user and the device. See `ReadNewestConfirmed` for the cases in which nothing
+/// is found.
 ///
 /// Returns those messages, and the slots of the conversations whose shards were unavailable.
 pub(crate) async fn find_newest_confirmed(

@@ -33,8 +33,10 @@ pub fn fake_session_node() -> (Arc<FakeCluster>, Arc<SessionContext>) {
     (fake, Arc::new(context))
 }
 
-/// Creates the session context of a node of `fake` that routes commands through `route`. With a
-/// fresh `session_registry` it acts as a second node that receives no events.
+/// Creates the session context for a node of the cluster `fake`. The context routes commands
+/// through `route`.
+///
+/// To simulate a second node that receives no events, pass a new `session_registry`.
 pub fn session_context(
     fake: &Arc<FakeCluster>,
     session_registry: SessionRegistry,

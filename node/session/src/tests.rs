@@ -250,11 +250,12 @@ fn setup() -> (Arc<FakeCluster>, Arc<SessionContext>, Identity, Identity) {
     (fake, context, alice, bob)
 }
 
-/// Guards the size of a connection's future, which is part of the memory of an idle WebSocket. The
-/// budget for that memory is 20 KiB, of which 18 KiB are currently used.
+/// Limits the size of a connection's future, because the future is part of the memory that every
+/// idle WebSocket uses. An idle WebSocket has a budget of 20 KiB, of which 18 KiB are currently
+/// used.
 ///
-/// The limit is 3 KiB because the allocator would round a larger size up to a multiple of 512
-/// bytes.
+/// The limit is 3 KiB. Exceeding it even slightly would cost 512 more bytes, because the allocator
+/// rounds such sizes up to a multiple of 512.
 #[tokio::test]
 async fn idle_connection_future_is_at_most_3_kib() {
     let drain = watch::channel(None).1;

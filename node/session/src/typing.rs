@@ -12,8 +12,8 @@ use tokio::time::Instant;
 pub(crate) const TYPING_TIMEOUT: Duration = Duration::from_secs(6);
 /// A repeat of the same state in the same conversation is not broadcast within this interval.
 const BROADCAST_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The most indicators that a connection tracks. The limit applies both to the user's own recently
-/// broadcast indicators and to those of other users. A screen shows only a few.
+/// The most typing indicators of each kind that a connection tracks. The two kinds are the user's
+/// own recently broadcast indicators, and the indicators of other users. A screen shows only a few.
 const INDICATORS_MAX: usize = 64;
 
 /// The typing state of one connection.

@@ -50,7 +50,8 @@ pub fn from_store(error: &StoreError) -> Problem {
         return from_route(&UNAVAILABLE);
     }
     if error.is_damage() {
-        // The engine has logged the damage once, and `synod health` reports it.
+        // Log only at debug level. The storage engine has already logged the damage once, and
+        // `synod health` reports it.
         tracing::debug!(%error, "a read has met a damaged row");
         return from_route(&RouteError::Unreadable);
     }

@@ -25,11 +25,10 @@ const STRIPES: usize = 16;
 /// Capacity of one stripe. At 48 bytes per record a busy node uses 12 MiB in total, which covers
 /// more than five minutes at 100 messages per second.
 const STRIPE_RECORDS_MAX: usize = 16_384;
-/// When a delivery is recorded, it is merged into an earlier delivery record of the same message if
-/// possible. This is how many of the newest records are searched for that record.
+/// How many of the newest records are searched for an earlier delivery of the same message.
 ///
-/// A group message is delivered to its members one after another, and these deliveries are merged
-/// into one record.
+/// A group message is delivered to its members one after another. If the search finds an earlier
+/// delivery, the new one is merged into that record instead of getting its own.
 const MERGE_WINDOW: usize = 32;
 const _: () = assert!((SLOTS as usize).is_multiple_of(STRIPES));
 
@@ -77,7 +76,7 @@ pub struct StageRecord {
     pub stage: Stage,
     /// Time of the first occurrence, in microseconds since the Unix epoch by this node's clock.
     pub first_us: u64,
-    /// Microseconds from the first occurrence to the last.
+    /// Microseconds from the first time that the message passed this stage to the last time.
     pub duration_us: u32,
     /// Number of occurrences.
     pub count: u32,
@@ -124,8 +123,8 @@ impl MessageTracer {
     /// Returns the records of each message that reached this node within `window_us` and satisfies
     /// `is_wanted`.
     ///
-    /// If this node has a replica of the message's shard, the message reached it when it was
-    /// applied. Otherwise the message reached it when it was first acknowledged or delivered here.
+    /// A message counts as reaching this node when the node applies it. If the node has no replica
+    /// of the message's shard, the first acknowledgement or delivery on this node counts instead.
     ///
     /// This scans all records, so it is meant to be called about once a second.
     pub fn reached_between(

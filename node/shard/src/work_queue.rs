@@ -51,7 +51,7 @@ impl LeaderSlots {
 /// The key of a work item, such as a user or a conversation. If the key is dropped from a queue, a
 /// scan of its slot must be able to find it again.
 pub trait SlotKey: Ord + Clone {
-    /// Returns the slot whose leader does the work.
+    /// Returns the key's slot. The leader of that slot does the work for this key.
     fn slot(&self) -> u16;
 }
 
@@ -165,7 +165,8 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
         }
     }
 
-    /// Empties `dirty`: requests a scan of its slots and returns its keys.
+    /// Takes everything out of `dirty`. Requests a scan of the slots that it held, and returns the
+    /// keys that it held.
     pub fn take_dirty<D>(&mut self, dirty: &DirtySet<D>, now: T) -> BTreeSet<D> {
         let Dirty { keys, slots, overflows } = std::mem::take(&mut *dirty.0.lock());
         self.request_scan(slots, now);

@@ -492,7 +492,8 @@ impl RunningNode {
         self.spawn_background("retention", worker.run(self.stop.clone()));
     }
 
-    /// Starts making the idle entries of crowded conversation lists dormant.
+    /// Starts the dormancy worker. In conversation lists with many live entries, it makes the idle
+    /// entries dormant, which means that they store a summary of their conversation.
     fn start_dormancy(&mut self, context: &ApiState) {
         let worker = workers::dormancy::DormancyWorker {
             shards: context.shards.clone(),

@@ -29,8 +29,8 @@ const ALL_NODES: [u64; 3] = [1, 2, 3];
 /// The node whose rows the tests corrupt.
 const CORRUPTED_NODE: u64 = 2;
 
-/// Waits until the nodes have completed more replica comparisons that matched. It waits for enough
-/// of them that every group has probably been compared again.
+/// Waits until every group has probably been compared again, by waiting for twelve more replica
+/// comparisons that matched.
 async fn wait_for_comparisons(nodes: &TestCluster) {
     let count = |nodes: &TestCluster| {
         nodes.views.values().map(|view| view.matching_comparisons()).sum::<u64>()

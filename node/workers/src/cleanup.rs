@@ -42,7 +42,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// One kind is for ended devices, and the other for deleted users. Separate limits keep the long
 /// erasure of a deleted user's data from delaying the removal of devices.
 const PASSES_MAX: usize = 16;
-/// The most passes that are running or waiting to run. Further users stay in the queue.
+/// The maximum number of cleanup passes that are running or waiting to run. Any further users with
+/// pending work stay in the queue.
 const STARTED_MAX: usize = 1024;
 /// Most users in the queue, at about 200 bytes each.
 const USERS_MAX: usize = 1 << 16;
@@ -67,7 +68,7 @@ impl ShardListener for CleanupHints {
 
 /// The per-node task that cleans up after the users of the shards that this node leads.
 pub struct CleanupWorker {
-    /// The queue of work that shard events fill.
+    /// The users who have new cleanup work. Shard events add to this set.
     pub hints: CleanupHints,
     /// Limits the CPU time of each user's passes.
     pub budgets: Arc<Budgets>,

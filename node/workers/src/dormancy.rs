@@ -30,7 +30,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How many lists are processed concurrently, so that a very long one does not hold up the others.
 const CONCURRENT_LISTS: usize = 16;
 
-/// The per-node task that processes the crowded conversation lists of this node's replicas.
+/// The per-node task that makes the idle entries of crowded conversation lists dormant. It handles
+/// the lists in this node's replicas.
 pub struct DormancyWorker {
     /// Reads and writes any shard.
     pub shards: Shards,

@@ -276,8 +276,8 @@ pub(crate) async fn remove_reaction_in_group(
     let user = parse_user_id("userId", &user)?;
     let CanonicalId { conversation, seq } =
         id.parse().map_err(|it| invalid_field("canonicalId", it))?;
-    // This read is linearizable. It also ensures that the check of the caller's role, which follows
-    // it, sees up-to-date data.
+    // This read is linearizable. As a side effect, the check of the caller's role below also sees
+    // up-to-date data.
     let visible = state
         .history
         .visible_history(&caller.user, conversation, Consistency::Linearizable)

@@ -236,7 +236,7 @@ impl IdSearch {
         Ok(Self { kind, prefix, from, limit: limit as usize, found: BTreeSet::new(), slots: 0..0 })
     }
 
-    /// Returns the ids of the page, and the cursor of the next one.
+    /// Returns the user ids on the page, and the cursor for the next page if there is one.
     pub(super) async fn find_page(
         mut self,
         shards: &Shards,

@@ -125,8 +125,8 @@ fn message(frame: &FrameSpec) -> Value {
     json!({ "name": frame.name, "summary": summary, "payload": payload })
 }
 
-/// Builds an AsyncAPI operation. `action` is from the node's point of view: it receives what a
-/// client sends.
+/// Builds an AsyncAPI operation. `action` is from the node's point of view, so the action for the
+/// frames that a client sends is `receive`.
 fn operation(action: &str, summary: &str, frames: &[FrameSpec]) -> Value {
     let reference = |frame: &FrameSpec| {
         let reference = format!("#/channels/chat/messages/{}", frame.name);

@@ -102,9 +102,9 @@ impl RequestBody {
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, Problem> {
         let chunk = match self.receive().await {
             Ok(chunk) => chunk,
-            // Check the credential even if the body breaks off. When that happens, a resumable
-            // upload stores the bytes that it has received, and it must not do so after a
-            // revocation.
+            // Check the credential even if receiving the body has failed. A resumable upload stores
+            // the bytes of an interrupted body, and it must not store them if the credential has
+            // been revoked in the meantime.
             Err(problem) => return self.check_credential().await.and(Err(problem)),
         };
         match chunk {

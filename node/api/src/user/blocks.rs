@@ -129,11 +129,11 @@ impl ApiState {
         Ok(StatusCode::NO_CONTENT)
     }
 
-    /// After `user` has blocked `adder`, removes `user` from the channels that `adder` added them
-    /// to and that they have never used.
+    /// Removes `user` from the unused channels that `adder` added them to. Called after `user` has
+    /// blocked `adder`. A channel or group is unused if `user` has never read it or written in it.
     ///
-    /// If `adder` has also added `user` to more than 64 ordinary groups that `user` has never used,
-    /// `user` is removed from those too.
+    /// If `adder` has also added `user` to more than 64 unused ordinary groups, `user` is removed
+    /// from those groups too.
     ///
     /// If a group's shard is unavailable, `user` stays in that group until they block `adder`
     /// again.

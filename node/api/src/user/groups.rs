@@ -411,11 +411,11 @@ pub(crate) fn group_ids(group: &GroupId, id: ConversationId) -> GroupIds {
 }
 
 impl ApiState {
-    /// Checks that `caller` may add `members` to group `id` now. Each member has a limit on how
-    /// fast other users can add conversations to that member's conversation list.
+    /// Checks that `caller` may add `members` to group `id` now.
     ///
-    /// Returns the members whose limit this addition counts against. The application's backend is
-    /// not limited.
+    /// Each user has a rate limit on the conversations that other users add to that user's
+    /// conversation list. The result lists the members for whom this addition counts against that
+    /// limit. Additions by the application's backend are not limited.
     async fn check_group_rate(
         &self,
         id: ConversationId,

@@ -241,7 +241,10 @@ pub(crate) fn require_permission(
 }
 
 /// A query that checks that `user` may create an invitation, and returns the epoch to store in the
-/// invitation. Any later removal of a member has a higher epoch.
+/// invitation.
+///
+/// The epoch is the group's last change number, or a channel's membership epoch. Any later removal
+/// of a member has a higher epoch.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AuthorizeInvitation {
     user: UserId,

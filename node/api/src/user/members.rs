@@ -110,8 +110,8 @@ impl Query for ReadMemberPage {
             let check = |user| {
                 require_permission(shard, user, self.id, chat::Permission::ListMembers).map(drop)
             };
-            // Also check access before reading, so that a caller without access cannot make the
-            // node read a page.
+            // Access is checked both before and after the read. The first check keeps a caller
+            // without access from making the node read a page.
             self.user.iter().try_for_each(check)?;
             let rows = shard.channel_members(self.id, after, self.limit)?;
             self.user.iter().try_for_each(check)?;

@@ -117,8 +117,8 @@ impl Query for ReadThread {
         seqs.retain(|seq| visible.contains(*seq));
         let mut page = visible.empty_page();
         let mut size = PageSize::new(PAGE_BYTES_MAX);
-        // `last_read` becomes the cursor of the next page. It also advances past messages that have
-        // expired since `seqs` was read, although they are not on the page.
+        // `last_read` becomes the cursor of the next page. A message may have expired since `seqs`
+        // was read. Such a message is not on the page, but `last_read` still advances past it.
         let mut last_read = None;
         for seq in seqs.iter().take(self.limit) {
             let found = shard.messages(id, MessageRange::single(*seq))?;

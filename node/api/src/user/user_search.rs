@@ -168,7 +168,7 @@ impl Candidates {
         self.unavailable |= other.unavailable;
     }
 
-    /// Adds the ids that equal `text` apart from case.
+    /// Adds to the candidates the user ids that differ from `text` at most in upper or lower case.
     async fn add_spellings(&mut self, shards: &Shards, text: &str) -> Result<(), Problem> {
         let Ok(id) = UserId::parse(text) else { return Ok(()) };
         let lowercase = id.to_lowercase();

@@ -19,7 +19,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// asset.
 const UPLOAD_STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A step that `user` requested, for the node that holds the partial data.
+/// One step of a resumable upload that `user` requested. It is forwarded to the node that holds the
+/// upload's partial data.
 #[derive(Serialize, Deserialize)]
 struct ForwardedStep {
     id: AssetId,

@@ -28,8 +28,8 @@ const URL_POLL_INTERVAL: Duration = Duration::from_secs(300);
 const URL_RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// Minimum time between fetches triggered by a token that no key verifies.
 const MISS_FETCH_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a request waits for another request's fetch to finish. The same timeout then applies to
-/// its own fetch.
+/// The timeout for fetching an issuer's keys. It applies twice: to a request's wait for a fetch
+/// that another request has started, and then to the request's own fetch.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Fetches key sets over HTTP.

@@ -351,8 +351,8 @@ fn ecdsa_is_accepted_from_a_set_and_from_pem() {
     }
 }
 
-/// Applies `changes` to the claims of a provider's token, and verifies the result with an issuer
-/// that has the settings `extra`.
+/// Builds a provider's token with `changes` applied to its claims, and verifies it. `extra` holds
+/// additional settings for the configured issuer.
 fn verify_as(
     extra: &Value,
     changes: &Value,

@@ -26,23 +26,28 @@ use tokio::time::Instant;
 
 use super::KEYS_MAX;
 
-/// How long every message must exceed the target delay before the node lowers its limit.
+/// The node lowers its limit on messages in flight once the queueing delay of every message has
+/// exceeded the target delay for this long.
 const STANDING_QUEUE_DURATION_MIN: Duration = Duration::from_millis(200);
 /// A queue counts as standing only with at least this many messages in flight. With fewer, a high
 /// latency is not caused by this node's senders.
 const STANDING_QUEUE_LENGTH_MIN: usize = 256;
-/// The limit is never lowered below this value.
+/// The limit on messages in flight is never lowered below this value.
 ///
-/// A sender may hold as many permits as are free, which allows even a single sender half of the
-/// limit. So no message is refused while at most [`STANDING_QUEUE_LENGTH_MIN`] are in flight.
+/// A sender may hold as many permits as are still free, so even a single sender can take half of
+/// the limit. Half of this minimum is [`STANDING_QUEUE_LENGTH_MIN`], so no message is refused while
+/// at most that many are in flight.
 const LIMIT_MIN: usize = 2 * STANDING_QUEUE_LENGTH_MIN;
-/// The limit of a node without a standing queue.
+/// The limit on messages in flight while the node has no standing queue (see the module
+/// documentation).
 const LIMIT_MAX: usize = 16_384;
 /// With this many messages in flight on the node, even a sender that has none in flight is refused.
 /// This bounds the node's memory use.
 const IN_FLIGHT_MAX: usize = 2 * LIMIT_MAX;
-/// After the limit has been lowered, it grows linearly at a rate that doubles it in this time. If
-/// the queue becomes standing again, the limit is lowered again.
+/// How fast the limit on messages in flight recovers after it has been lowered. The limit grows
+/// linearly, at a rate that doubles it in this time.
+///
+/// If the queue becomes standing again (see the module docs), the limit is lowered again.
 const LIMIT_GROWTH_TIME: Duration = Duration::from_secs(2);
 /// After this long without a standing queue, a lowered limit returns to `LIMIT_MAX`.
 const LIMIT_LIFETIME: Duration = Duration::from_secs(5);
@@ -62,16 +67,18 @@ struct NodeLoad {
     in_flight: usize,
     /// The number of senders that have messages in flight.
     active_senders: usize,
-    /// The lowest latency since the node started, which counts as the latency without queueing.
+    /// The lowest latency since the node started. It is taken to be the latency without any
+    /// queueing.
     ///
-    /// It is never raised. A new measurement under load would include the delay that other nodes'
-    /// queued messages cause. The node would mistake that for the normal latency, and allow a queue
-    /// of its own on top.
+    /// This value is never raised, because a new measurement under load would include the delay
+    /// that other nodes' queued messages cause. This node would mistake that delay for normal
+    /// latency, and let a queue of its own build up in addition.
     base_latency: Duration,
     /// The start of the current period in which every message has exceeded the target delay, and
     /// the number of messages completed in that period.
     slow_period: Option<(Instant, u32)>,
-    /// When a standing queue last lowered the limit, and to what.
+    /// The time at which the limit was last lowered because messages kept queueing, and the limit
+    /// that was set then.
     lowered_limit: Option<(Instant, usize)>,
 }
 
@@ -285,8 +292,9 @@ mod tests {
         node.complete(1000, None);
         for _ in 0..10 {
             node.complete(150, SLOW);
-            // One message completes quickly, as if it had gone to another shard. That keeps the
-            // queue from counting as standing.
+            // One message completes quickly, as if it had gone to another shard. Admission control
+            // detects overload only if every message of an interval is slow, so this message
+            // prevents that.
             node.complete(1, Some(MS));
         }
         assert_eq!(node.limit(), LIMIT_MAX);

@@ -35,8 +35,8 @@ const FORGET_AFTER: Duration = Duration::from_secs(15 * 60);
 /// A single address is throttled by its own backoff before it uses up this allowance, so a single
 /// attacker cannot delay other clients.
 const ACCOUNT_BURST: u32 = 40;
-/// The allowance that unknown addresses share for an account gains one attempt at this interval,
-/// which is 5,760 attempts a day.
+/// The allowance of `ACCOUNT_BURST` is refilled by one attempt at this interval. All unknown
+/// addresses together can therefore try 5,760 passwords a day for one account.
 const ACCOUNT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How the source of a password attempt relates to the account.
@@ -86,8 +86,9 @@ pub(super) struct PasswordAttempts(Mutex<AttemptCounts>);
 
 struct AttemptCounts {
     by_source: LruCache<(UserId, BackoffKey), BackoffState>,
-    /// For each account, the time at which the allowance shared by unknown addresses is full again
-    /// (as in the generic cell rate algorithm, GCRA).
+    /// Password attempts from unknown addresses share one allowance per account. This holds the
+    /// time at which each account's allowance is full again (as in the generic cell rate algorithm,
+    /// GCRA).
     full_at: LruCache<UserId, Instant>,
 }
 
@@ -185,8 +186,10 @@ impl AttemptCounts {
         Ok(())
     }
 
-    /// Gives one attempt back to the allowance that unknown addresses share for `user`. Does
-    /// nothing if attempts from `origin` do not use that allowance.
+    /// Undoes the counting of one password attempt for `user`.
+    ///
+    /// All attempts from unknown addresses share one allowance per user, and this gives one attempt
+    /// back to it. Does nothing if `origin` is not an unknown address.
     fn refund(&mut self, now: Instant, user: &UserId, origin: AttemptOrigin) {
         if origin == AttemptOrigin::UnknownAddress
             && let Some(full_at) = self.full_at.pop(user)

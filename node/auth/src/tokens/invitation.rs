@@ -22,8 +22,9 @@ pub struct Invitation {
     pub by: UserId,
     /// When it stops being accepted.
     pub expires_at: Timestamp,
-    /// The group's latest change number when the invitation was created. Removing a member counts
-    /// as a change, and the invitation does not admit a user who was removed by a later change.
+    /// The group's latest change number when the invitation was created, or the membership epoch if
+    /// the group is a channel. Any later removal of a member has a higher number, and the
+    /// invitation does not admit a user who was removed later.
     pub change: ChangeNumber,
 }
 

@@ -34,8 +34,10 @@ fn add_duration(at_ms: u64, duration: Duration) -> Timestamp {
     Timestamp(at_ms.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
 }
 
-/// Returns the ids of the keys that are not retired, oldest first, each with the time at which
-/// everything it signed has expired. That time is `None` for the last key, which is still signing.
+/// Returns the ids of the keys that are not retired, oldest first.
+///
+/// Each id comes with the time by which all tokens signed with that key have expired. This time is
+/// `None` for the last key, which still signs new tokens.
 pub fn key_expiries(keys: &[TokenKey]) -> Vec<(u64, Option<Timestamp>)> {
     let active = || keys.iter().filter(|key| !key.retired);
     let grace_period = PROPAGATION_DELAY + TOKEN_LIFETIME_MAX + CLOCK_SKEW_MAX;
@@ -73,8 +75,9 @@ mod tests {
         let [(2, Some(second)), (3, Some(third)), (9, None)] = &key_expiries(&keys)[..] else {
             panic!("{:?}", key_expiries(&keys));
         };
-        // A key signs until its successor becomes active. So the last of its tokens to expire is an
-        // invitation signed at that moment.
+        // A key signs tokens until its successor becomes active. Invitations have the longest
+        // lifetime, so the key's last token to expire is an invitation that was signed at that
+        // moment.
         let last = add_duration(SigningSeed::from_key(&keys[2]).active_from.0, TOKEN_LIFETIME_MAX);
         assert!(*second > last && second.0 < last.0 + DAY_MS, "{second:?}");
         assert_eq!(third.0 - second.0, 6 * DAY_MS);

@@ -22,7 +22,7 @@ use crate::repository::BackupRepository;
 /// How many asset records one step compares.
 const STEP_RECORDS: usize = 1024;
 
-/// The result of a step through the asset records.
+/// The result of processing one batch of asset records.
 pub(super) enum Step {
     /// This asset's data is not in the backup directory yet, and must be copied.
     Copy(AssetId, Box<Asset>),

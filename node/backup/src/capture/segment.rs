@@ -61,9 +61,9 @@ impl BackupCapture {
     /// Writes the log entries that follow the `previous` segment to `repo`. Returns the new
     /// segment's manifest, which the caller must publish.
     ///
-    /// If there is no previous segment, or the logs no longer reach back to it, the new segment
-    /// starts a new series, that is, a new gapless run of segments. That series cannot be replayed
-    /// on top of any existing backup, only on top of the next one.
+    /// A *series* is a run of segments without gaps. The new segment starts a new series if there
+    /// is no previous segment, or if the logs no longer reach back to it. A new series cannot be
+    /// replayed on top of any existing backup, only on top of the next backup that is taken.
     pub(crate) async fn capture_segment(
         &self,
         repo: &BackupRepository,

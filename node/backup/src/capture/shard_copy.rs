@@ -37,15 +37,16 @@ pub(crate) struct ViewRequest {
     pub(crate) group: GroupId,
     pub(crate) slots: Range<u16>,
     pub(crate) pass: Pass,
-    /// The checkpoint of the tables up to which the backup directory already has the rows. If it
-    /// can, the view returns only the changes since then.
+    /// A checkpoint of the tables whose rows the backup directory already has. If possible, the
+    /// view returns only the rows that have changed since this checkpoint.
     pub(crate) since: Option<SourceCheckpoint>,
 }
 
 impl ViewRequest {
-    /// Returns the table engine's id for the checkpoint `since`. The id is meaningful only on the
-    /// node that made the checkpoint, because each node's tables have their own history of
-    /// checkpoints.
+    /// Returns the table engine's id for the checkpoint `since`.
+    ///
+    /// Each node's tables have their own history of checkpoints, so the id is meaningful only on
+    /// the node that made the checkpoint.
     pub(crate) fn since_id(&self) -> Option<CheckpointId> {
         self.since.map(|it| CheckpointId { incarnation: it.incarnation, generation: it.generation })
     }
@@ -158,9 +159,9 @@ pub(super) async fn copy_shard(
         }
     }
     let mut copied = copy_with_retries(views, paced, &request, base).await?;
-    // Verify the checksum only when the backup's layers are due to be merged into one. Verifying
-    // reads the whole shard, but such a merge reads most of it anyway. So the cost of verifying is
-    // spread over many backups, just like the cost of the merge.
+    // Verifying the checksum reads the whole shard. So verify it only when the backup's layers are
+    // due to be merged into one, because such a merge reads most of the shard anyway. Like the cost
+    // of the merge, the cost of verifying is then spread over many backups.
     let is_full_merge = Compaction::new(&paced.repo, copied.layers.conversations.clone()).is_full();
     if request.since.is_some() && is_full_merge && !matches_checksum(paced, &copied).await? {
         tracing::error!(
@@ -215,7 +216,8 @@ fn summarize_step(rows: &mut MergedLayers) -> Result<RowSummary, Error> {
     Ok(summary)
 }
 
-/// Runs the second pass over the shard whose first pass returned `section`.
+/// Runs the second pass over a shard, which copies its user and asset rows again. `section` is the
+/// result of the shard's first pass, and is updated in place.
 pub(super) async fn refresh_users(
     views: &impl ShardViews,
     paced: &mut PacedRepository,
@@ -252,7 +254,8 @@ fn foreign_ranges(previous: &GroupSection, request: &ViewRequest) -> Vec<Range<B
     ranges
 }
 
-/// Loads the layers of the previous backup without the `foreign` ranges, and checks their chunks.
+/// Loads the layers of the previous backup, and checks their chunks. The rows in the `foreign` key
+/// ranges are left out, because they do not belong to the shard that is being copied.
 fn load_base(
     repo: &BackupRepository,
     rows: &ShardRows,
@@ -270,8 +273,8 @@ fn load_base(
 /// Reads a view of the shard and applies its changes to `base`. If the view is lost midway, starts
 /// again with a new view.
 ///
-/// The new view is at a later point in the log. The backup stays consistent, because that depends
-/// only on the order of its passes.
+/// The new view is at a later point in the log, which does no harm. The backup's consistency does
+/// not depend on any particular log index, but only on its first pass being read before its second.
 async fn copy_with_retries(
     views: &impl ShardViews,
     paced: &mut PacedRepository,

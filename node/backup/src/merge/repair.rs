@@ -1,9 +1,10 @@
 //! Repairs the references between merged shards, whose copies are from different points in time.
 //!
-//! In a backup, user rows are never older than the conversations that refer to them. After a merge
-//! they can be older, so this pass adds the accounts and conversation list entries that are
-//! missing. User rows that are newer than the conversations are handled afterwards, by the check
-//! that follows every restore.
+//! In a backup, a user's rows are never older than the conversations that refer to the user. After
+//! a merge, they can be older or newer:
+//!
+//! - If they are older, accounts and conversation list entries may be missing. This pass adds them.
+//! - If they are newer, the check that follows every restore handles them afterwards.
 //!
 //! The pass also adds the grants that give conversations access to the assets of their messages,
 //! and collects the data of assets from the surviving nodes.
@@ -51,7 +52,8 @@ pub struct MergeRepairs {
     pub assets_in_object_store: u64,
 }
 
-/// One pass over the merged rows. Rows that do not decode are left for the check to report.
+/// Repairs the references between the merged rows, in one pass over them. A row that cannot be
+/// decoded is skipped, and left for the check after the restore to report.
 pub(crate) struct Repairer<'a> {
     pub(crate) storage: &'a NodeStorage,
     /// The asset data of the survivors.
@@ -176,7 +178,9 @@ impl Repairer<'_> {
         Ok(record.and_then(|record| row::decode_asset(&record).ok()))
     }
 
-    /// Stores the data of an asset that is placed on this node, and records its new holders.
+    /// Handles an asset that this node should hold, and ignores any other asset. It copies the
+    /// asset's data from the first of `sources` that has it, and updates the holders in the asset's
+    /// record.
     fn collect_asset(&self, id: AssetId, repairs: &mut MergeRepairs) -> Result<(), Error> {
         let holders = asset_holders(self.config, id.slot());
         if !holders.contains(&Holder(self.node.0)) {

@@ -18,7 +18,7 @@ use super::*;
 use crate::replay::tests::manifest;
 use crate::repository::BackupRepository;
 
-/// The index at which the backup and the survivor's tables have their shards.
+/// The log index of the shards, both in the backup and in the survivor's tables.
 const INDEX: u64 = 7;
 
 /// Returns the config of node 1 of a cluster with two shards and one replica of each.

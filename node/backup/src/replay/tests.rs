@@ -172,9 +172,9 @@ fn replay_reaches_the_target_time_with_references_intact() {
     assert_eq!(at(104), (Some(104), 0, false, false), "a target during the backup");
     assert_eq!(at(119), (Some(119), 0, false, false));
     assert_eq!(at(120), (Some(120), 1, false, true));
-    // An account created after the target time is restored anyway, because other rows may refer to
-    // it. The outbox entry stays pending, because its completion may depend on something after the
-    // cut.
+    // An account that was created after the target time is restored anyway, because other rows may
+    // refer to it. The outbox entry stays pending, because the command that completes it may depend
+    // on something that happened after the target time.
     assert_eq!(at(135), (Some(135), 2, true, true));
     assert_eq!(at(140), (Some(140), 2, true, true));
     assert_eq!(at(u64::MAX), (Some(150), 3, true, false), "the whole archive");
@@ -248,8 +248,8 @@ fn archive_with_a_missing_entry_is_rejected() {
 /// The group that is split off in the tests below.
 const NEW_GROUP: GroupId = GroupId(2);
 
-/// Returns an archive in which the conversation moves to a new group at 130, in the second segment.
-/// `m2` is sent to that group at `sent_at_ms`.
+/// Returns an archive whose second segment has a split at 130 ms, which moves the conversation to
+/// `NEW_GROUP`. The message `m2` is sent to that group at `sent_at_ms`.
 fn fixture_with_split(sent_at_ms: u64) -> Fixture {
     let slots = direct().slot()..chat::SLOTS;
     let split = Command::Split { to: NEW_GROUP, slots }.encode();

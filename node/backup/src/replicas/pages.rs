@@ -1,4 +1,5 @@
-//! Reads a view of a shard as pages of changes.
+//! Reads a view (a consistent snapshot) of a shard for a backup, and returns its row changes one
+//! page at a time.
 
 use bytes::Bytes;
 use raft::RowReader;
@@ -12,8 +13,10 @@ use crate::capture::Pass;
 
 /// Bytes of rows read for one page. Other work can use the thread between two pages.
 pub(crate) const PAGE_BYTES: usize = 256 << 10;
-/// The maximum number of erasures in one page. Each erasure may make the backup rewrite a chunk,
-/// which delays its request for the next page and leaves the view idle.
+/// The maximum number of erasures in one page.
+///
+/// The backup may have to rewrite a chunk for each erasure. It requests the next page only after
+/// that work, and the view is idle in the meantime.
 const PAGE_ERASURES_MAX: usize = 64;
 /// A checkpoint id that matches no real checkpoint. It is used in place of `since` when there is no
 /// earlier backup from which to list the changes.
@@ -52,8 +55,8 @@ enum Cursor {
         since: Option<CheckpointId>,
     },
     Changes(Changes),
-    /// The table engine cannot list changes, so all rows are returned. This holds the rows that
-    /// were read ahead.
+    /// The table engine cannot list changes, so the reader returns all rows. The iterator holds the
+    /// rows that have been read but not returned yet.
     AllRows(std::vec::IntoIter<Row>),
 }
 

@@ -39,8 +39,8 @@ impl OpenViews {
         self.0.insert(id, OpenView { reader, next_page, used_at: Instant::now() });
     }
 
-    /// Removes a view. Returns it only if `page` is its next page, so that a reader can never skip
-    /// a page unnoticed.
+    /// Removes the view `id`, and returns its reader if `page` is the view's next page. Otherwise
+    /// returns `None`, so that a caller can never skip a page unnoticed.
     pub(super) fn take(&mut self, id: u64, page: u64) -> Option<PageReader> {
         self.0.remove(&id).filter(|view| view.next_page == page).map(|view| view.reader)
     }

@@ -270,8 +270,9 @@ fn future_dated_backup_is_pruned_first() {
     let without_archive = [DAY, 2 * DAY, ahead, 4 * DAY, 5 * DAY].map(|at_ms| (at_ms, at_ms + 1));
     assert_eq!(retained(4, without_archive), ["1", "2", "4", "5"]);
     assert_eq!(retained(1, without_archive), ["5"], "the backup just taken counts as the newest");
-    // With a log archive, the start times of the later backups stay a year ahead too, because the
-    // archive's times never go back. The end times still show that the backups are a day apart.
+    // Now with a log archive. The archive's times never go back, so the later backups also get
+    // start times that are a year ahead. Only their end times still show that the backups are a day
+    // apart.
     let mut with_archive = without_archive;
     with_archive[2] = (ahead + 1, 3 * DAY);
     with_archive[3].0 = ahead + 2;

@@ -40,7 +40,8 @@ const PROGRESS_FILE: &str = "scrub.cursor";
 struct Progress {
     /// The next bucket to read.
     cursor: u16,
-    /// All time-based steps that were due by this time, in Unix milliseconds, have been done.
+    /// How far the time-based scrub has got, in Unix milliseconds. Every step that was due by this
+    /// time has been done.
     until_ms: u64,
     /// The number of buckets read since the last backup.
     buckets_since_backup: u32,
@@ -101,8 +102,8 @@ pub(crate) async fn scrub_if_due(
     Ok(true)
 }
 
-/// Rereads chunks before a backup is taken. It reads enough of them that `backups_per_pass`
-/// consecutive backups complete one pass.
+/// Rereads a share of the stored chunks before a backup is taken. The share is large enough that
+/// all chunks are reread once in the course of `backups_per_pass` consecutive backups.
 pub(crate) async fn scrub_before_backup(
     paced: &mut PacedRepository,
     backups_per_pass: usize,
@@ -118,8 +119,11 @@ pub(crate) async fn scrub_before_backup(
     Ok(())
 }
 
-/// Rereads whole buckets, starting at the cursor. Stops once it has read both `buckets_min` buckets
-/// and `bytes_min` bytes, or all buckets. Returns `false` if the directory has no backup.
+/// Rereads the chunks of whole buckets, starting at the cursor, and advances the cursor.
+///
+/// Continues until it has covered at least `buckets_min` buckets and has also read at least
+/// `bytes_min` bytes. It stops earlier if no chunks are left. Returns `false` if the backup
+/// repository contains no backup with a readable manifest.
 async fn advance(
     paced: &mut PacedRepository,
     progress: &mut Progress,
@@ -148,7 +152,8 @@ async fn advance(
         progress.chunks = progress.chunks.saturating_add(1);
         paced.run(move |repo| reread(repo, &chunk)).await;
     }
-    // After a whole pass, the cast turns 65,536 into 0, so the cursor stays where it was.
+    // If this step covered a whole pass, `buckets` is 65,536. The cast turns that into 0, so the
+    // cursor stays where it was.
     progress.cursor = cursor.wrapping_add(buckets as u16);
     progress.buckets_since_backup = progress.buckets_since_backup.saturating_add(buckets);
     Ok(true)
@@ -208,7 +213,8 @@ pub(crate) mod tests {
         scrub_before_backup(&mut paced, 1, START_MS).await.expect("readable");
     }
 
-    /// Returns a directory with two backups, which have `count` chunks of `bytes` between them.
+    /// Returns a directory with two backups. Together they have `count` chunks, each of `bytes`
+    /// bytes.
     fn two_backups(
         count: u8,
         bytes: usize,

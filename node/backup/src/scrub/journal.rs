@@ -29,7 +29,7 @@ const BYTES_PER_SECOND: u64 = 4 << 20;
 const RETIRE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// How many times one attempt to retire a segment checks whether the segment is gone.
 const POLLS_PER_ATTEMPT: u32 = 100;
-/// Attempts to retire a segment in one round.
+/// The maximum number of attempts to retire a damaged segment in one round.
 const RETIRE_ATTEMPTS: u32 = 6;
 
 /// Scrubs the journal forever.

@@ -77,8 +77,8 @@ async fn every_slot_is_checked_within_a_day_despite_restarts() {
     let checked = tables.slots.lock();
     let slots: BTreeSet<u16> = checked.iter().copied().collect();
     assert_eq!(slots, (0..=chat::SLOTS).collect(), "every slot was checked, and what follows them");
-    // Allow for the first hour of the next round, and for the unsaved progress that each restart
-    // repeats.
+    // Some slots may be checked twice. The next round has already run for an hour, and each restart
+    // repeats the slots that were checked since the progress was last saved.
     let hour = usize::from(chat::SLOTS / 23);
     let repeated = usize::from(4 * CHECKPOINT_SLOTS);
     assert!(checked.len() <= slots.len() + hour + repeated, "{} slot checks", checked.len());

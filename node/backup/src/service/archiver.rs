@@ -23,12 +23,12 @@ use crate::repository::{self, ARCHIVE_DIR};
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the backlog gauge is updated.
 const LAG_INTERVAL: Duration = Duration::from_secs(1);
-/// A segment is written ahead of schedule once this many bytes have been appended to the Raft logs
-/// of any one node.
+/// An archive segment is written ahead of schedule once this many bytes have been appended to the
+/// Raft logs of any one node.
 ///
 /// This ensures that log entries are archived before they are purged. After a snapshot, a shard
-/// retains 64 MiB or 50,000 entries of its log. Both amounts exceed this limit, because even 50,000
-/// of the smallest possible entries take more bytes.
+/// still retains the last 64 MiB or the last 50,000 entries of its log. Either amount is larger
+/// than this limit, even if all 50,000 entries have the smallest possible size.
 const UNARCHIVED_BYTES_MAX: u64 = 4 << 20;
 /// The number of newest backups for which the log archive is retained. The archive holds everything
 /// that was written since the oldest of these backups, so its size grows with those writes.
@@ -37,7 +37,8 @@ const REPLAYABLE_BACKUPS_MAX: usize = 2;
 /// Counts the bytes that each node has appended to its logs since the last segment.
 #[derive(Default)]
 struct AppendedBytes {
-    /// The total that each node last reported. It drops when the node restarts or loses a replica.
+    /// The total number of appended bytes that each node last reported. A node's total drops when
+    /// the node restarts or loses a replica.
     totals: BTreeMap<u64, u64>,
     unarchived: BTreeMap<u64, u64>,
 }

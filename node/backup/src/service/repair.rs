@@ -35,7 +35,8 @@ pub struct BackupExtent {
 }
 
 impl BackupService {
-    /// Returns the extent of this node's newest backup, or `None` if it has none.
+    /// Returns how far this node's newest backup reaches: its time, its history epoch, and its log
+    /// position in each group. Returns `None` if the node has no backup.
     ///
     /// # Errors
     /// If that backup is unreadable or belongs to another cluster.
@@ -58,8 +59,9 @@ impl BackupService {
     /// Replaces the rows of `shards` with their rows from the newest backup, and writes the data of
     /// their assets into `blobs`.
     ///
-    /// Nothing is replaced until all of the backup's rows have been read. No replica of the shards'
-    /// slots may be running. The restore needs enough disk space for all rows in the backup.
+    /// The caller must first stop every replica that holds any of these shards' slots. Nothing is
+    /// replaced until all of the backup's rows have been read. The restore needs enough disk space
+    /// for all rows in the backup.
     ///
     /// # Errors
     /// If the backup is missing or damaged, or the disk fails. It is safe to retry.

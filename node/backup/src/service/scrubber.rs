@@ -125,11 +125,11 @@ impl BackupService {
         })
     }
 
-    /// Rereads a share of the directory's chunks. It is called before each backup, and the caller
-    /// must hold the scrub's lock.
+    /// Rereads a part of the chunks in the backup directory. This is called before each backup, and
+    /// the caller must hold the scrub's lock.
     ///
-    /// The share is large enough that the whole directory is reread before `keep` more backups have
-    /// been taken, however quickly those backups follow one another.
+    /// Each call rereads enough that every chunk is reread before `backup.keep` more backups have
+    /// been taken. This holds even if the backups follow one another quickly.
     pub(super) async fn scrub_for_backup(&self) {
         let deps = &self.0.deps;
         let config = &deps.config.backup;

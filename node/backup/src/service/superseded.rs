@@ -120,8 +120,8 @@ impl BackupService {
         blocking(move || fs::remove_file(&unfinished).map_err(Error::io(&unfinished))).await
     }
 
-    /// Returns the cutoff time: backups that are older than it are superseded. Returns `None` if
-    /// this node has no backup or archive segment that old.
+    /// Returns a cutoff time. The backups that are older than the cutoff are superseded by newer
+    /// ones. Returns `None` if this node has no backup or archive segment from before the cutoff.
     async fn find_superseded(&self, own: &[BackupTimes]) -> Result<Option<u64>, Error> {
         let deps = &self.0.deps;
         let keep = deps.config.backup.keep;
@@ -160,8 +160,8 @@ fn mirrored_until_ms(marker: &Path, mirror: Option<&str>) -> u64 {
 
 /// Returns the times of the backups of `cluster` that started no later than `until_ms`.
 ///
-/// Backups of other clusters are left out. A machine may have kept them from a cluster that it was
-/// part of before, but they could not restore this one.
+/// The directory may also hold backups of a cluster that this machine belonged to earlier. They are
+/// left out, because they could not restore `cluster`.
 fn superseding_times(
     repo: &BackupRepository,
     cluster: &str,

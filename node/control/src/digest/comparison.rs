@@ -26,8 +26,9 @@ use super::{DIGEST_VERSION, DigestSchedule};
 /// The leader chooses a new index if a replica has already passed the chosen one or does not reach
 /// it. The last attempt leaves such replicas out and compares the others.
 const ATTEMPTS_MAX: u32 = 4;
-/// How far beyond the end of the log the leader places the index of a comparison. The unit is the
-/// number of entries that are written during one poll interval, at the current write rate.
+/// How far beyond the end of its log the leader places the index at which replicas are compared, in
+/// poll intervals. The margin is the number of entries that are written in this many intervals at
+/// the current write rate.
 ///
 /// The margin lets the digest request reach the replicas before the entry at that index does.
 const LOOKAHEAD_INTERVALS: u64 = 2;
@@ -165,11 +166,11 @@ impl ComparisonTask {
         Some(after + (after - before.min(after)) * (LOOKAHEAD_INTERVALS << attempt))
     }
 
-    /// Polls every replica until it returns a digest or fails.
+    /// Polls each replica until that replica returns a digest or fails.
     ///
-    /// If a replica has already passed the requested index or does not reach it, the function
-    /// returns at once so that the caller can try another index. It does not do so on the last
-    /// attempt.
+    /// A replica may already have passed the requested index, or may not reach it. In that case the
+    /// function returns at once, so that the caller can try another index. If `is_last_attempt` is
+    /// set, it keeps polling the other replicas instead.
     async fn collect_digests(
         &self,
         group: &Group,
@@ -281,8 +282,10 @@ impl ComparisonTask {
         }
     }
 
-    /// Called when all digests of a comparison matched. Clears the group's recorded divergence if
-    /// that result resolves it.
+    /// Called when all digests of a comparison matched.
+    ///
+    /// Clears the group's recorded divergence, provided that every replica involved in it has taken
+    /// part in this comparison or has left the group.
     async fn clear_if_resolved(&self, group: &Group, digests: &ReplicaDigests) {
         let id = group.id();
         let replicas = replicas(group);

@@ -59,8 +59,12 @@ impl RepairTask {
         }
     }
 
-    /// Returns the group if its local replica is clearly wrong, another node leads it, no
-    /// membership change is in progress, and the cooldown has passed.
+    /// Returns the group if its local replica may be repaired now. All of these must hold:
+    ///
+    /// - The local replica is the only one whose digest differs from that of the majority.
+    /// - Another node leads the group.
+    /// - The group is not in joint consensus.
+    /// - The delay after the group's previous repair attempt has passed.
     fn repairable_group(&self, divergence: &Divergence) -> Option<Group> {
         let is_cooling_down =
             self.not_before.get(&divergence.group).is_some_and(|until| Instant::now() < *until);

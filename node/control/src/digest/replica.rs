@@ -57,7 +57,7 @@ pub(super) struct DigestRequest {
     /// The leader's [`DIGEST_VERSION`].
     pub(super) version: u32,
     pub(super) query: DigestQuery,
-    /// Also requests the digests of the slots, to locate a divergence.
+    /// Whether to also return a digest for each slot, which shows where the replicas differ.
     pub(super) include_slots: bool,
 }
 
@@ -367,9 +367,10 @@ impl DigestService {
     }
 }
 
-/// Forgets a group's divergence when this node's replica is removed. Otherwise the record would
-/// never be cleared, because only the group's current replicas are told when a divergence is
-/// resolved.
+/// Forgets a group's recorded divergence when this node's replica of the group is removed.
+///
+/// Only a group's current replicas are told when a divergence is resolved. So after the removal,
+/// nothing else would clear the record.
 impl ShardListener for DigestService {
     fn on_removed(&self, group: GroupId, _slots: Range<u16>) {
         self.0.divergences.lock().remove(&group);

@@ -76,12 +76,14 @@ pub fn effective_key(config: &Config, cluster: &ClusterConfig) -> Result<BackupK
         return Ok(key);
     }
     let Some(key) = &cluster.admission.backup_key else { return read(&path) };
-    // Decide whether to write a copy of the backup key. If the node key was moved out of the data
-    // directory, no copy may be written into that directory. Someone who has the directory but not
-    // the node key could use the copy to read the backups in it.
+    // Decide whether to write a copy of the backup key.
     //
-    // A node of a static cluster writes the copy anyway. The operator normally gets the key from
-    // `init`, and a static cluster never runs that command.
+    // If the node key was moved out of the data directory, do not write the backup key into that
+    // directory. Otherwise someone who has the directory, but not the node key, could read the
+    // backups in it.
+    //
+    // A node of a static cluster writes the copy anyway. Operators normally get the backup key from
+    // `init`, but a static cluster never runs that command.
     let wants_copy =
         is_named || config.is_static_cluster() || node_key::is_in_data_directory(config);
     if wants_copy && export(config, key)? {

@@ -68,10 +68,10 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<JoinOutcome, Ide
         Some(rejoin_token) => {
             rejoin::quarantine_old_data(data)?;
             match request_admission(config, &rejoin_token, &key).await {
-                // The node has a stored token from an unfinished rejoin, but the cluster refused
-                // that token because it has expired. Fall back to `token`, which the caller passed.
-                // If `token` is still the one that the node first joined with, it has probably
-                // expired too.
+                // The cluster refused the token that was stored by an unfinished rejoin, because
+                // that token has expired. Try `token`, which the caller passed, instead. This may
+                // fail too: if `token` is still the one with which the node first joined, it has
+                // probably expired as well.
                 Err(IdentityError::Refused(_)) => {
                     (token.clone(), request_admission(config, token, &key).await?)
                 }

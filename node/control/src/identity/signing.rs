@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CLAIM_TTL, IdentityError, NodeIdentity, generate_claim_secret, sha256_fingerprint};
 
-/// The domain separator of the HMAC on a claim.
+/// The domain separator of the HMAC that signs an operator claim.
 const CLAIM_DOMAIN: &[u8] = b"synod/claim/1";
 /// The domain separator of the HMAC in a request token.
 const REQUEST_DOMAIN: &[u8] = b"synod/request/1";

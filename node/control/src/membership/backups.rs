@@ -24,7 +24,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct BackupState {
     /// Whether the node is taking a backup.
     pub is_running: bool,
-    /// The start of the newest backup in its directory, in Unix milliseconds.
+    /// When the newest backup in the node's backup directory was started, in Unix milliseconds.
     pub newest_at_ms: Option<u64>,
 }
 
@@ -66,12 +66,12 @@ impl MembershipController {
     }
 
     /// Returns whether the reachable node `leaving` can be removed without the cluster losing its
-    /// newest backup. If it cannot, starts a backup on this node.
+    /// newest backup. If not, starts a backup on this node.
     ///
-    /// `newest_before` is the start time of this node's newest backup, as of the moment when this
-    /// node learned that `leaving` is leaving. Any backup that this node has taken since that
-    /// moment is new enough to replace those of `leaving`, even if the clocks of the two nodes
-    /// disagree.
+    /// `newest_before` is the start time of the backup that was this node's newest when `leaving`
+    /// first became ready for removal. If this node's newest backup is a different one now, it was
+    /// taken after that moment. It is then new enough to replace the backups of `leaving`, even if
+    /// the clocks of the two nodes disagree.
     pub(super) async fn secure_backup(&self, leaving: NodeId, newest_before: Option<u64>) -> bool {
         let Some(theirs) = self.backup_state(leaving).await else { return false };
         let own = self.backups.state();

@@ -22,8 +22,9 @@ use super::{MembershipController, RECONCILE_INTERVAL};
 /// It is long enough that the reconnecting clients do not overload the other nodes, and short
 /// enough for an operator to wait.
 pub const DRAIN_PERIOD: Duration = Duration::from_secs(20);
-/// How long a leaving node may be unreachable before it is removed even though its assets have not
-/// been copied. This is long enough for the node to restart.
+/// How long to wait for a leaving node that is unreachable and whose assets have not been copied
+/// yet. After this time, the node is removed anyway. The time is long enough for the node to
+/// restart.
 const ASSET_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one round of the control loop may spend scanning for the assets of a leaving node.
 ///
@@ -39,8 +40,10 @@ const ASSET_SCAN_TIME: Duration = Duration::from_secs(5);
 #[derive(Default)]
 struct UnreachableNodes(BTreeMap<NodeId, Instant>);
 
-/// This leader's view of the nodes that are being decommissioned. A removed node can no longer pass
-/// on messages or assets, so its clients must leave and its assets must be copied first.
+/// This leader's view of the nodes that are being decommissioned.
+///
+/// Once a node is removed, it can no longer pass on messages or assets. So before the removal, the
+/// node's clients must leave it, and its assets must be copied to other nodes.
 #[derive(Default)]
 struct Decommissions(BTreeMap<NodeId, DecommissionProgress>);
 
@@ -52,8 +55,9 @@ struct DecommissionProgress {
     /// The slot at which the asset scan resumes. In all earlier slots, the leaving node's assets
     /// have enough replicas on other nodes.
     next_slot: u16,
-    /// The start time of this leader's newest backup, as of the moment when the leaving node first
-    /// became ready for removal. The outer `Option` is `None` until that moment.
+    /// The start time of this leader's newest backup, recorded when the leaving node first became
+    /// ready for removal. It is `None` until that moment, and `Some(None)` if there was no backup
+    /// then.
     newest_backup_before: Option<Option<u64>>,
 }
 
@@ -113,8 +117,9 @@ impl MembershipController {
         }
     }
 
-    /// Postpones the removal of a reachable node that has the cluster's newest backup, by dropping
-    /// its `RemoveNode` from `commands` until this node has taken a new backup.
+    /// Postpones the removal of a reachable node if the cluster's newest backup is on that node.
+    /// Its `RemoveNode` command is dropped from `commands` until the local node has taken a new
+    /// backup.
     async fn defer_removals_for_backups(
         &self,
         decommissions: &mut Decommissions,

@@ -29,7 +29,9 @@ impl MembershipController {
                 }
                 None => RECONCILE_INTERVAL,
             };
-            // The watch closes only when the process is stopping.
+            // Wait for the delay or for a config change. If the watch is closed, this returns at
+            // once. That needs no handling, because the watch closes only when the process is
+            // stopping.
             let _ = tokio::time::timeout(delay, config_watch.changed()).await;
         }
     }

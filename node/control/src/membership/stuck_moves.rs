@@ -13,19 +13,21 @@ use tokio::time::Instant;
 
 /// The timeout for moving an empty shard. A larger shard gets additional time for copying its data.
 const MOVE_TIMEOUT_MIN: Duration = Duration::from_secs(60);
-/// A move counts as stuck only if it copies the shard this many times more slowly than
-/// `storage.snapshot_bytes_per_s` allows.
+/// How much slower than its rate limit a move may be before it counts as stuck. A move's timeout
+/// allows for copying the shard at `storage.snapshot_bytes_per_s` divided by this number.
 const SLOWDOWN_MAX: u64 = 64;
-/// How long a node gets no replicas after a move to it was given up.
+/// After a move to a node has been abandoned, that node is given no new replicas for this long.
 const RETRY_AFTER: Duration = Duration::from_secs(5 * 60);
 
 /// The timers with which the metadata group's leader detects stuck moves. A new leader starts them
 /// from zero.
 #[derive(Default)]
 pub(super) struct StuckMoves {
-    /// For each move in progress, the time since which the node has been receiving the group.
+    /// For each group and each node that the group is moving to, the time at which the move to that
+    /// node was first seen.
     receiving: BTreeMap<(GroupId, NodeId), Instant>,
-    /// For each node that is marked with a failed move, the time since which it has been marked.
+    /// For each node that is marked as having failed a move, the time since which it has had that
+    /// mark.
     marked: BTreeMap<NodeId, Instant>,
 }
 

@@ -35,7 +35,7 @@ pub struct ShardCopy {
 }
 
 impl ShardCopy {
-    /// Returns a key that is higher for the newer of two copies of a slot.
+    /// Returns a sort key for comparing two copies of a slot. The newer copy has the higher key.
     pub fn recency(&self) -> (u64, u32, u64, u64, CopySource) {
         (self.history_epoch, self.group, self.term, self.index, self.source)
     }
@@ -52,7 +52,8 @@ pub struct ShardPlan {
     pub is_complete: bool,
 }
 
-/// Returns the plan for each of `shards`, which are given with their slots.
+/// Returns a plan for each shard in `shards`, which maps shard ids to their slots. For each slot,
+/// the plan uses the newest of `copies` that contains the slot.
 pub fn plan_shards(shards: &BTreeMap<u32, Range<u16>>, copies: &[ShardCopy]) -> Vec<ShardPlan> {
     let mut newest_first: Vec<&ShardCopy> = copies.iter().collect();
     newest_first.sort_by_key(|copy| std::cmp::Reverse(copy.recency()));

@@ -122,12 +122,12 @@ impl LoadTracker {
     }
 }
 
-/// Finds the slot that divides the samples most evenly. The result reuses the type for shard sizes,
-/// but here its "bytes" fields count samples.
+/// Finds the slot that divides the samples most evenly. The result is a `Halves`, a type that is
+/// meant for shard sizes. Here its "bytes" fields count samples.
 ///
 /// The samples of the most frequent sender are left out, so that a single sender cannot make both
-/// halves look busy. A single conversation cannot do that either, because all of its messages are
-/// in one slot.
+/// halves look busy. A single conversation needs no such rule: all of its messages are in one slot,
+/// and so in one half.
 fn divide(slots: &Range<u16>, samples: &[Sample]) -> Halves {
     let mut by_sender: BTreeMap<&UserId, usize> = BTreeMap::new();
     samples.iter().for_each(|(_, sender)| *by_sender.entry(sender).or_default() += 1);

@@ -9,11 +9,10 @@ use std::time::Duration;
 use cluster_config::{Halves, ShardSize};
 use tokio::time::Instant;
 
-/// Determines how often a shard that is being written to is rescanned. The interval between its
-/// scans is the shard's size divided by this rate.
+/// The average rate, in bytes per second, at which a shard that is being written to is rescanned.
 ///
-/// So the scans of any shard read this many bytes per second on average, however large the shard
-/// is.
+/// The interval between two scans is the shard's size divided by this rate. A larger shard is
+/// therefore scanned less often.
 const RESCAN_BYTES_PER_SECOND: u64 = 64 << 10;
 /// Limits early scans, so that a shard just below the split threshold is not scanned continuously.
 ///
@@ -21,8 +20,8 @@ const RESCAN_BYTES_PER_SECOND: u64 = 64 << 10;
 /// only if the estimate has grown since the last scan by more than `1 / EARLY_SCAN_DIVISOR` of the
 /// scanned size.
 const EARLY_SCAN_DIVISOR: u64 = 32;
-/// A change in size is reported once it exceeds both [`REPORT_BYTES_MIN`] and the last reported
-/// size divided by this number.
+/// Sets how much a shard's size must change before it is reported again. The change must exceed
+/// both 1/`REPORT_DIVISOR` of the last reported size and [`REPORT_BYTES_MIN`].
 const REPORT_DIVISOR: u64 = 64;
 const REPORT_BYTES_MIN: u64 = 1024;
 /// The pause after a scan that failed. It is long because the next scan starts from the beginning,
@@ -53,7 +52,8 @@ pub(super) struct SizeTracker {
 }
 
 impl SizeTracker {
-    /// Starts from the size that the previous leader `reported`.
+    /// Creates a tracker whose initial size is `reported`, the size that the previous leader
+    /// reported.
     pub(super) fn new(reported: ShardSize, progress: ReplicaProgress, now: Instant) -> Self {
         let base_growth_bytes = progress.growth_bytes;
         Self { base: reported, base_growth_bytes, base_at: now, scanned_index: None, retry_at: now }
@@ -82,10 +82,11 @@ impl SizeTracker {
                 && bytes > threshold
                 && bytes - scanned > scanned / EARLY_SCAN_DIVISOR
         });
-        // Base the interval on the smaller of the scanned and the estimated size, so that a shard
-        // is rescanned sooner after data was erased. An earlier scan is useful then, because
-        // erasing makes the estimate and the sizes of the two halves less accurate. The scan is
-        // also cheaper, because there is less to read.
+        // Base the interval on the size at the last scan or on the current estimate, whichever is
+        // smaller. A shard is then rescanned sooner after data was erased.
+        //
+        // That is useful, because erasing makes the estimate and the sizes of the two halves less
+        // accurate. The scan is also cheaper, because there is less to read.
         let interval = Duration::from_secs(scanned.min(bytes) / RESCAN_BYTES_PER_SECOND);
         let has_changed = self.scanned_index != Some(progress.applied_index);
         awaits_split || (has_changed && now - self.base_at >= interval)
@@ -113,8 +114,12 @@ impl SizeTracker {
         self.retry_at = now + RETRY_DELAY;
     }
 
-    /// Returns the current size if it should be reported, which is when it differs enough from
-    /// `last` or when the difference matters for a split.
+    /// Returns the current size if it should be reported. That is the case if:
+    ///
+    /// - it differs enough from `last`,
+    /// - `last` has no sizes for the shard's halves, and they are now known, or
+    /// - the shard is above the split `threshold`, and either `last` was not or the halves have
+    ///   changed.
     ///
     /// `last` is the size in the cluster config. That need not be the size that this node last
     /// reported, because a late report from the previous leader may have overwritten it.

@@ -70,9 +70,8 @@ pub(super) fn read_stored(
 ) -> Result<BTreeMap<GroupId, StoredReplica>, FatalError> {
     let first = GroupId(1);
     let end = GroupId(u32::MAX);
-    // A snapshot installation leaves a marker row. The marker contains the applied state that will
-    // be written when the replica is opened, so it is decoded just like a row with an applied
-    // state.
+    // A committed snapshot installation leaves a marker row, which holds the applied state that the
+    // replica gets when it is opened. Both kinds of row can therefore be decoded in the same way.
     let ranges = [
         KeyRange::new(keys::installing(first), keys::installing(end)),
         KeyRange::new(keys::applied(first), keys::applied(end)),
@@ -101,11 +100,13 @@ impl Inventory {
         tables: &dyn Tables,
         raft: &Raft,
     ) -> Result<Self, FatalError> {
-        // Read the active slots before the stored state, so that a group that is just being split
-        // off cannot be missed. Only active replicas change what is on the disk, and one of them
-        // may apply a split between the two reads. A split stores the new group's state before the
-        // parent gives up its slots. So the split-off slots appear in at least one of the two
-        // results.
+        // Read the slots of the running (active) replicas first, and the stored state second. A
+        // running replica may apply a split between the two reads, and with this order the new
+        // group's slots cannot be missed.
+        //
+        // A split stores the new group's state before the parent gives up the slots. So either the
+        // first read still sees the slots in the parent, or the second read sees them in the new
+        // group.
         let active = owners.local_slots();
         let stored = read_stored(config, tables)?;
         Ok(Self { active, stored, logs: raft.log_summaries() })
@@ -127,8 +128,8 @@ impl Inventory {
         plans
     }
 
-    /// Returns the replicas without state that can start once the [`Self::unowned_ranges`] contain
-    /// no rows.
+    /// Returns a start plan for each replica that has no state on this node. These replicas can
+    /// start once the [`Self::unowned_ranges`] contain no rows.
     ///
     /// If a parent shard and a group that was split off from it would both claim the same slots,
     /// the parent gets those slots.
@@ -143,8 +144,9 @@ impl Inventory {
             let mode = start_mode(config, group, node);
             let mut plan =
                 StartPlan { group, slots, mode, needs_snapshot: log.needs_snapshot(None) };
-            // Replaying the log from the beginning is not an option for a shard that was created by
-            // a split, because its log never starts at index 0.
+            // A shard may be able to rebuild its state by replaying its log from the beginning,
+            // starting with its initial slots. A shard that was created by a split cannot, because
+            // its log never starts at index 0.
             let initial = config.initial_slots(group).filter(|_| plan.mode != StartMode::Split);
             if let Some(initial) = initial.filter(|initial| *initial != plan.slots) {
                 let can_replay =

@@ -34,9 +34,9 @@ use tokio::time::{sleep, timeout};
 use super::inventory::is_placed;
 use super::{GroupStart, ShardSupervisor};
 
-/// The delay before a proof is requested again.
+/// The delay before this node asks again for proof that it has been removed from a group.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a voter may take to answer a request for a proof. This includes the linearizable read
+/// How long a voter may take to answer a `RemovalProofRequest`. This includes the linearizable read
 /// that the voter has to make.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often the cancellation of a group's start is repeated.
@@ -48,7 +48,7 @@ struct RemovalProofRequest {
     group: u32,
 }
 
-/// The log position that proves a removal.
+/// The position in a group's log which proves that a replica has been removed from the group.
 #[derive(Serialize, Deserialize)]
 struct RemovalProof {
     term: u64,
@@ -61,7 +61,8 @@ impl PeerRequest for RemovalProofRequest {
     type Response = Option<RemovalProof>;
 }
 
-/// Answers other nodes' requests for a proof.
+/// Registers the handler that answers other nodes' requests for a removal proof. The proof is a
+/// committed log position at which the requesting node is no longer a member of the group.
 pub(super) fn register_handler(handlers: &RpcHandlers, raft: Raft) {
     handlers.register(move |from: NodeId, request: RemovalProofRequest| {
         let group = raft.group(GroupId(request.group));
@@ -79,11 +80,13 @@ pub(super) fn is_placed_elsewhere(config: &ClusterConfig, group: GroupId, node: 
 }
 
 impl ShardSupervisor {
-    /// Completes the start of a replica, and removes the replica once its shard has moved away.
+    /// Waits until a replica has started, and later removes the replica when its shard has moved
+    /// away.
     ///
-    /// If the shard moves back to this node before anything is deleted, the replica is only
-    /// stopped, and later starts again. A replica whose shard has a pending repair is also only
-    /// stopped, because the repair may continue from its state.
+    /// In two cases the replica is only stopped, not removed:
+    /// - The shard moves back to this node before anything is deleted. The replica later starts
+    ///   again.
+    /// - The shard has a pending repair, which may continue from the replica's state.
     pub(super) async fn run_until_removed(
         &self,
         id: GroupId,

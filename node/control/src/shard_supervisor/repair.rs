@@ -28,7 +28,7 @@ use super::ShardSupervisor;
 /// How often to check that the old replicas have stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A shard that this node has yet to restart.
+/// A lost shard that a repair has assigned to this node, and that the node has not restarted yet.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct PendingRepair {
     pub(super) slots: Range<u16>,
@@ -36,7 +36,8 @@ pub(super) struct PendingRepair {
     position: Position,
 }
 
-/// Returns the shards that `node` has yet to restart.
+/// Returns the lost shards that a repair has assigned to `node`, and that `node` has not restarted
+/// yet.
 pub(super) fn pending_repairs(
     config: &ClusterConfig,
     node: NodeId,
@@ -126,8 +127,11 @@ impl ShardSupervisor {
         false
     }
 
-    /// Brings the shard's rows into their final state, and writes the applied state with which the
-    /// group starts again.
+    /// Completes the repair of a lost shard on this node.
+    ///
+    /// Depending on the repair's source, this applies the rest of the local replica's log, deletes
+    /// the shard's rows, or keeps the rows from a backup. It then writes the applied state from
+    /// which the group starts again.
     async fn commit_repair(
         &self,
         group: GroupId,

@@ -49,7 +49,8 @@ impl PeerRequest for Update {
     type Response = Option<u64>;
 }
 
-/// Asks a home where `users` are connected. The response has an entry for each user, in order.
+/// Asks a node where `users` are connected. The node is one of the users' *homes*, which hold their
+/// shard and track their connections. The response has an entry for each user, in order.
 ///
 /// An entry is `None` if the node knows of no session, but has not been the user's home for long
 /// enough to be sure that there is none.

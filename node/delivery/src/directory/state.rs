@@ -51,8 +51,8 @@ struct SlotState {
     homes: Vec<NodeId>,
     /// The nodes that were homes a moment ago, each with the time at which its handover ends.
     former_homes: Vec<(NodeId, Instant)>,
-    /// The home that this node uses to watch and locate the slot's users. It is replaced only when
-    /// necessary, because all watches would have to be sent again to the new home.
+    /// The one home that this node uses to watch and locate the slot's users. This node switches to
+    /// another home only when it must, because it then has to send all its watches again.
     chosen_home: Option<NodeId>,
     role: Role,
 }
@@ -62,14 +62,16 @@ struct SlotState {
 enum Role {
     #[default]
     Other,
-    /// This node has only just become a home. Until the given time, some nodes may not have
-    /// registered their users here yet.
+    /// This node has only just become a home of the slot, meaning a node at which the slot's
+    /// connected users are registered. Until the given time, some nodes may not have registered
+    /// their users here yet.
     NewHome(Instant),
     Home,
 }
 
 impl SlotState {
-    /// Returns the nodes at which this node registers its users.
+    /// Returns the slot's current and former homes. This node registers the slot's connected users
+    /// at all of them.
     fn current_and_former_homes(&self) -> impl Iterator<Item = NodeId> {
         self.homes.iter().copied().chain(self.former_homes.iter().map(|(node, _)| *node))
     }
@@ -154,10 +156,11 @@ pub(super) struct DirectoryState {
     slots: Vec<SlotState>,
     /// Empty until the first placement is set.
     links: BTreeMap<NodeId, Link>,
-    /// The earliest time at which a handover ends.
+    /// The time at which the next handover ends. A handover is the period in which the nodes learn
+    /// that a slot has new homes.
     next_handover_end: Option<Instant>,
-    /// Presence changes of watched users that have arrived here, until `take_changes` hands them to
-    /// the sessions' watch lists.
+    /// The presence changes of watched users that this node has received. They are kept here until
+    /// `take_changes` hands them to the sessions' watch lists.
     received_changes: BTreeMap<UserId, bool>,
     changed: Arc<Notify>,
 }
@@ -423,8 +426,9 @@ impl DirectoryState {
 
     /// Closes the link to `node`, which does not answer. Returns whether the link was open.
     ///
-    /// From now on, the users who are connected to `node` count as offline. A watched user also
-    /// counts as offline if `node` was the only one of their homes that this node could use.
+    /// From now on, the users who are connected to `node` count as offline. This node learns the
+    /// presence of a watched user from one of the user's homes (the nodes that hold their shard).
+    /// If `node` was the only home that this node could use, that user counts as offline too.
     pub(super) fn close(&mut self, node: NodeId) -> bool {
         let Some(link) = self.links.get(&node).filter(|link| link.is_open) else { return false };
         self.start_generation(node, link.generation.saturating_add(1));
@@ -502,7 +506,8 @@ impl DirectoryState {
         }
     }
 
-    /// Handles an update of the node `from`, and returns the response.
+    /// Handles an update from the node `from`. Returns the response, which is the current
+    /// generation of the link to that node, or `None` if there is no such link.
     pub(super) fn receive(&mut self, from: NodeId, update: &Update) -> Option<u64> {
         let known = self.links.get(&from)?.generation;
         // Generation 0 on either side means that this side has just started. Such a node does not

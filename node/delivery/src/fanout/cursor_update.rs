@@ -71,11 +71,11 @@ impl CursorUpdate {
         })
     }
 
-    /// Returns the messages whose delivery status has changed from the point of view of `user`, who
-    /// is not the member whose cursor moved.
+    /// Returns the messages whose delivery status has changed, as `user` sees it. `user` must be
+    /// someone other than the member whose cursor moved.
     ///
-    /// In a large group, or if the member whose cursor moved has left, the result has only the
-    /// messages that all members have now received or read.
+    /// In two cases, the result has only the messages that all members have now received or read:
+    /// if the group is large, and if the member whose cursor moved has left.
     pub fn affected_ranges(&self, user: &UserId) -> SeqRanges {
         let reached =
             |to: Seq, watermark: Seq| if self.reports_counts() { to } else { to.min(watermark) };
@@ -98,8 +98,10 @@ impl CursorUpdate {
             || self.raises_watermark(self.watermarks.delivered(user), self.watermarks.read(user))
     }
 
-    /// Returns the only users who may need this update, which are at most three. Returns `None` if
-    /// any member may need it.
+    /// Returns the users who may need this update, or `None` if any member may need it.
+    ///
+    /// There are at most three such users: the one whose cursor moved, the member who is furthest
+    /// behind in delivery, and the member who is furthest behind in reading.
     pub(crate) fn limited_recipients(&self) -> Option<BTreeSet<&UserId>> {
         let (delivered, read) = self.watermarks.overall();
         let affects_all = self.reports_counts() || self.raises_watermark(delivered, read);
@@ -110,11 +112,12 @@ impl CursorUpdate {
         self.members <= COUNTED_MEMBERS_MAX && !self.has_left
     }
 
-    /// Returns whether this update raised a watermark, which is the seq up to which all members
-    /// have received or read the conversation. `delivered` and `read` are the current watermarks.
+    /// Returns whether this update raised the delivered or the read watermark. A watermark is the
+    /// seq up to which all members have received (or read) the conversation. `delivered` and `read`
+    /// are the current watermarks.
     ///
-    /// The old watermarks are not needed to decide this, because neither of them can have been
-    /// above the old cursor of `self.user`.
+    /// The old watermarks are not needed. A watermark is the minimum over all members, so it cannot
+    /// have been above the old cursor of `self.user`. If it is above that cursor now, it has risen.
     fn raises_watermark(&self, delivered: Seq, read: Seq) -> bool {
         let passes = |(from, to): (Seq, Seq), watermark: Seq| from < to.min(watermark);
         passes(self.delivered, delivered) || passes(self.read, read)

@@ -61,8 +61,11 @@ struct QueueState {
     lagging_slots: Vec<Range<u16>>,
     /// Why the session was ended, if it was.
     ended: Option<ProblemCode>,
-    /// Whether a dropped hint was recorded, slots were marked as lagging, or `ended` was set since
-    /// the last call of `receive`. Like a queued hint, this flag wakes the session.
+    /// Whether something other than a queued hint needs the session's attention. Like a queued
+    /// hint, this flag wakes the session.
+    ///
+    /// It is set if any of these has happened since the last call of `receive`: a dropped hint was
+    /// recorded, slots were marked as lagging, or `ended` was set.
     is_signalled: bool,
     /// The session has already processed this conversation's messages up to this seq, so hints for
     /// them are not queued.
@@ -134,8 +137,8 @@ impl HintQueue {
     pub(super) fn end(&self, reason: ProblemCode) {
         self.update_and_wake(|state| {
             // A suspension must not overwrite another reason for ending the session. If the
-            // suspension is lifted before the session handles it, the suspension is cleared, and
-            // the other reason would be lost with it.
+            // suspension were then lifted before the session had handled it, `ended` would be
+            // cleared, and the other reason would be lost.
             if reason != ProblemCode::Suspended || state.ended.is_none() {
                 state.ended = Some(reason);
             }

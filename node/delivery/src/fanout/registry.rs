@@ -179,7 +179,8 @@ impl SessionRegistry {
         })
     }
 
-    /// Returns whether this device has a session on this node that is not silent.
+    /// Returns whether this device has a session on this node. A silent session, whose client has
+    /// stopped responding, does not count.
     pub fn is_device_connected(&self, identity: &Identity) -> bool {
         let partition = self.partition(&identity.user).read();
         partition.get(&identity.user).is_some_and(|queues| {
@@ -318,7 +319,8 @@ impl SessionRegistry {
 pub(crate) struct UserChanges(Arc<ChangedUsers>);
 
 impl UserChanges {
-    /// Removes and returns up to `limit` users, each with whether they are connected.
+    /// Removes up to `limit` users from the set and returns them. The flag of each user says
+    /// whether that user is connected.
     pub(crate) fn take(&self, limit: usize) -> Vec<(UserId, bool)> {
         let mut changed = self.0.lock();
         std::iter::from_fn(|| changed.pop_first()).take(limit).collect()
@@ -411,8 +413,8 @@ impl Mailbox {
         self.queue.take_lagging_slots()
     }
 
-    /// Clears the record that the session was ended by a sign-out or a suspension. The sign-out or
-    /// suspension may have been undone since it was recorded.
+    /// Forgets that a sign-out or a suspension has ended the session. That information may be out
+    /// of date, because the sign-out or suspension may have been undone since.
     ///
     /// The caller must then read from the shard whether the session is active.
     pub fn clear_session_end(&self) {

@@ -72,9 +72,10 @@ struct Inner {
     lists: Mutex<WatchLists>,
     list_count: AtomicUsize,
     /// Users who may have lost a contact or ceased to be someone's contact. Raft threads record
-    /// these users here instead of updating `lists`, because they must not wait for its lock.
+    /// such users here instead of updating `lists`, because a Raft thread must not wait for the
+    /// lock on `lists`.
     lost: Mutex<ChangedUsers>,
-    /// Users who may have gained a contact or become one.
+    /// The users who may have gained a contact, or may have become someone's contact.
     gained: Mutex<ChangedUsers>,
     /// Notified when a list may need a contact check.
     needs_check: Notify,
@@ -106,7 +107,8 @@ impl WatchRegistry {
         lists
     }
 
-    /// Schedules a new contact check by adding `users` to `pending`, or everyone if `all` is set.
+    /// Schedules a new contact check by adding `users` to `pending`. If `all` is set, the check
+    /// covers every user.
     fn schedule_check(&self, pending: &Mutex<ChangedUsers>, users: &[UserId], all: bool) {
         if self.0.list_count.load(Ordering::Relaxed) == 0 || (users.is_empty() && !all) {
             return;

@@ -1,8 +1,10 @@
 //! Keeps the recent events of this node's replicas, in one ring buffer per shard. Gateways (the
 //! nodes that clients are connected to) poll these events for the shards that they do not serve.
 //!
-//! Each event is stored with the index of its log entry. The batch in which an event was applied
-//! could not identify its position, because replicas group the same entries into different batches.
+//! An event's position is the index of its log entry, which is stored with the event. The apply
+//! batch could not serve as a position, because each replica groups the same entries into different
+//! batches.
+//!
 //! Nothing is stored while every node serves every shard and no gateway polls.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -72,7 +74,9 @@ impl Ring {
     }
 }
 
-/// The ring buffers of this node. Filled as a [`ShardListener`]. Cheap to clone.
+/// The ring buffers of this node. Cheap to clone.
+///
+/// The buffers get their events because this type is a [`ShardListener`].
 #[derive(Clone, Default)]
 pub struct EventBuffer(Arc<Shared>);
 
@@ -108,7 +112,8 @@ impl EventBuffer {
         self.0.published.subscribe()
     }
 
-    /// Returns the events of `group` after `checkpoint`, or `None` if this node has no state of it.
+    /// Returns the events of `group` after the log index `checkpoint`. Returns `None` if this node
+    /// has no state for `group`.
     pub(super) fn read(&self, group: GroupId, checkpoint: Option<u64>) -> Option<BufferTail> {
         let tail = self.with_ring(group, |ring| {
             let now = Instant::now();

@@ -42,8 +42,8 @@ pub trait Topology: Send + Sync + 'static {
     fn source(&self, group: GroupId) -> Option<NodeId>;
     /// From now on, prefers any other replica over `node` as the source of `group`.
     fn skip_source(&self, group: GroupId, node: NodeId);
-    /// Returns a log index of `group` such that every later query sees at least the state at that
-    /// index.
+    /// Returns the minimum log index of `group`: every query made after this call sees the group's
+    /// state at that index or a later one.
     fn min_index(&self, group: GroupId) -> u64;
     /// Raises [`Topology::min_index`] to `index`.
     fn observe(&self, group: GroupId, slots: &Range<u16>, index: u64);
@@ -73,8 +73,9 @@ impl Topology for ClusterTopology {
         let local = self.remote.local().served_slots();
         let config = self.config.borrow().clone();
         let Some(config) = config else { return Placement { local, ..Placement::default() } };
-        // A group also counts as local if it was split off a local replica that has not applied the
-        // split yet, because that replica still has the new group's slots.
+        // A group that has just been split off may have no replica here yet. It still counts as
+        // local if the local replica of its parent has not applied the split, because that replica
+        // still has the new group's slots.
         let is_local = |group: GroupId| {
             let split = || config.pending_split_into(group).map(|(_, split)| &split.slots);
             let slots = config.shards.get(&group).map(|shard| &shard.slots).or_else(split);

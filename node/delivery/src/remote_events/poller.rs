@@ -71,9 +71,11 @@ struct Subscription {
     id: u64,
     version: u64,
     groups: Vec<GroupId>,
-    /// Whether the source may run version 0.2, which does not send the log index of each event. Its
-    /// response therefore cannot be truncated, so every new session has to wait for a poll of this
-    /// source.
+    /// Whether the source may run version 0.2.
+    ///
+    /// That version does not send the log index of each event, so the gateway cannot truncate a
+    /// response at a given index (see the module docs). Instead, every new session has to wait for
+    /// a poll of this source.
     uses_0_2_protocol: bool,
     unsent_users: UserChanges,
     /// The connects and disconnects of users that were sent to the source since the last answered
@@ -102,7 +104,9 @@ struct PendingPoll {
     changes_users: bool,
     /// Whether the poll had space for all users who had connected or disconnected.
     has_all_users: bool,
-    /// The minimum index of each shard, read before the poll's user changes were collected.
+    /// For each shard, a log index that every later query is certain to see
+    /// (`Topology::min_index`). The indexes were read before the poll's user changes were
+    /// collected.
     min_indexes: BTreeMap<GroupId, u64>,
     waiters: Vec<Waiter>,
 }
@@ -153,10 +157,12 @@ impl RemoteEventPoller {
     /// became local, the gap is reported at once. For a shard that became remote, it is reported
     /// when the first response arrives.
     fn update_origins(&self) -> Vec<GroupId> {
-        // Take the lock before reading the placement, for two reasons. First, without the lock a
-        // split could be applied after the read. The stale placement would then overwrite the
-        // origin that the split has recorded. Second, the lock ensures that no resume token is
-        // issued between the change of an origin and the report of the resulting gap.
+        // Take the lock before reading the placement, for two reasons:
+        //
+        // 1. Without the lock, a split could be applied after the read. The stale placement would
+        //    then overwrite the origin that the split has recorded.
+        // 2. No resume token may be issued between the change of an origin and the report of the
+        //    resulting gap. Holding the lock prevents that.
         let mut origins = self.feed.0.origins.write();
         let placement = self.topology.placement();
         self.buffer.set_needed(placement.is_partial);
@@ -335,7 +341,8 @@ impl RemoteEventPoller {
         }
     }
 
-    /// Posts what `group` has applied since the checkpoint `after`, and advances the checkpoint.
+    /// Handles a poll's response for `group`: posts the events that the group applied after the log
+    /// index `after`, and advances the group's checkpoint.
     fn apply(&self, group: GroupId, after: Option<u64>, progress: Progress) {
         // Ignore the response if the checkpoint is no longer the one that the poll asked about.
         // That happens if the shard has become local, or if another source has answered first.
@@ -348,8 +355,9 @@ impl RemoteEventPoller {
             events.into_iter().for_each(|event| event.post(&*self.sink, &self.sessions));
         } else {
             // The response has no events, because it reports a gap or is the first response. The
-            // sessions will now reload the shard's state, and will see it at the minimum index or
-            // later. So the checkpoint can skip ahead to that index.
+            // sessions are therefore told to reload the shard's state. Their queries will see the
+            // shard at `min_index` or later, so earlier events are not needed, and the checkpoint
+            // can skip ahead to that index.
             index = self.topology.min_index(group);
             metrics::counter!("synod_remote_event_gaps_total")
                 .increment(u64::from(after.is_some()));

@@ -24,7 +24,8 @@ const USER_BYTES: usize = 64;
 /// gateway must then start a new subscription.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Poll {
-    /// A random number that identifies the user set.
+    /// A random number that identifies the subscription, and with it the set of users whose events
+    /// the gateway wants.
     pub(super) subscription: u64,
     /// The number of polls that were sent in this subscription before this one. The poll with
     /// version 0 creates the user set.
@@ -84,7 +85,7 @@ pub(super) struct Progress {
     /// The events since the old checkpoint. `None` reports a gap: the source does not have all of
     /// those events.
     pub(super) events: Option<Vec<RemoteEvent>>,
-    /// The log index of each event. A source of version 0.2 sends none.
+    /// The log index of each event. Empty if the node that answered the poll runs version 0.2.
     #[serde(default)]
     pub(super) event_indexes: Vec<u64>,
 }
@@ -220,8 +221,8 @@ pub(super) fn estimated_bytes(event: &ShardEvent) -> Option<usize> {
     let content = match event {
         ShardEvent::Message { message, .. } => message.body.byte_len(),
         ShardEvent::Change { change, audience } => match change.kind {
-            // These changes create a new audience, so its memory is counted. Other events share
-            // their audience with earlier events.
+            // These changes create a new `audience` (a list of members), so count its memory. Other
+            // events share their `audience` with earlier events.
             ChangeKind::Added { .. } | ChangeKind::Removed { .. } | ChangeKind::RoleSet { .. } => {
                 encoded_len(&**change) + audience.members.len() * USER_BYTES
             }

@@ -1,7 +1,9 @@
-//! Answers the polls of gateways, which ask this node (their *source*) for the events of shards
-//! that they do not serve.
+//! Answers the polls of gateways.
 //!
-//! Each gateway's events are selected here, so that this work stays off the Raft threads.
+//! A gateway polls this node for the events of shards that the gateway does not serve itself. This
+//! node is then called the gateway's *source*.
+//!
+//! The events for each gateway are selected here, so that this work stays off the Raft threads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,8 +41,9 @@ struct Subscriber {
     version: u64,
     users: BTreeSet<UserId>,
     polled_at: Instant,
-    /// When to check again whether this node's replicas are too stale to serve this gateway, that
-    /// is, behind the gateway's checkpoint or cut off from their Raft group.
+    /// When to check again whether this node's replicas are too stale to serve this gateway. A
+    /// replica is too stale if it is behind the gateway's checkpoint, or is cut off from its Raft
+    /// group.
     next_check_at: Instant,
 }
 
@@ -109,8 +112,9 @@ impl RemoteEventSource {
         }
     }
 
-    /// Returns the set of users who are connected to the gateway `from`. Also forgets the sets of
-    /// gateways that have stopped polling.
+    /// Returns the subscription of the gateway `from`, which holds the set of users who are
+    /// connected to that gateway. Also forgets the subscriptions of gateways that have stopped
+    /// polling.
     fn find_subscriber(&self, from: NodeId, poll: &Poll) -> Option<Arc<Mutex<Subscriber>>> {
         let mut subscribers = self.subscribers.lock();
         let now = Instant::now();
@@ -149,8 +153,11 @@ impl RemoteEventSource {
         scan.scanned
     }
 
-    /// Flags the replicas that are behind the gateway's checkpoint or cut off from their group, so
-    /// that the gateway changes its source. Checks at most once per [`CHECKPOINT_INTERVAL`].
+    /// Sets `is_stale` on the update of each shard whose local replica is behind the gateway's
+    /// checkpoint, or is cut off from its Raft group. The gateway then polls another node for that
+    /// shard.
+    ///
+    /// Checks at most once per [`CHECKPOINT_INTERVAL`].
     fn mark_stale(&self, subscriber: &mut Subscriber, updates: &mut [ShardUpdate]) {
         let now = Instant::now();
         if now < subscriber.next_check_at {
@@ -188,7 +195,8 @@ fn has_news(update: &ShardUpdate) -> bool {
 /// One pass over the shards of a poll.
 struct Scan<'a> {
     users: &'a BTreeSet<UserId>,
-    /// Each shard's part of [`RESPONSE_BYTES_TARGET`].
+    /// The number of bytes that one shard may add to the response: [`RESPONSE_BYTES_TARGET`]
+    /// divided by the number of shards in the poll.
     share: usize,
     /// The total size of the events selected from the shards that were scanned so far.
     bytes: usize,

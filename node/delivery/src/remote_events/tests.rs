@@ -393,8 +393,8 @@ async fn buffer_is_bounded_by_age_and_size_and_empty_unless_needed() {
     assert!(covers(&events, 10) && !covers(&events, 9));
     sleep(buffer::AGE_MAX * 2).await;
     assert!(covers(&events, 11) && !covers(&events, 10));
-    // Every event takes over 256 bytes, so this many events exceed the shard's share of the buffer,
-    // which is a sixteenth.
+    // One shard may use a sixteenth of the buffer. Every event takes over 256 bytes, so the events
+    // up to `last` exceed that share.
     let last = 11 + (buffer::BYTES_MAX / 16 / 256) as u64;
     (12..=last).for_each(|index| apply(&events, SHARD, "alice", &[index]));
     assert!(covers(&events, last - 100) && !covers(&events, 11));

@@ -27,8 +27,11 @@ pub(super) struct CursorAdvance {
 }
 
 impl CursorAdvance {
-    /// Extracts the advance from a cursor event. Returns `None` for other events, and for movements
-    /// that do not concern other members.
+    /// Converts a cursor event into a `CursorAdvance`.
+    ///
+    /// Returns `None` for other events. Also returns `None` if the cursors did not move past any
+    /// message that was sent after the user joined, because such a move does not affect the
+    /// delivery status that other members see.
     pub(super) fn from_event(event: &ShardEvent) -> Option<Self> {
         let ShardEvent::Cursors { conversation, user, delivered, read, audience, .. } = event
         else {
@@ -67,9 +70,10 @@ impl CursorHistory {
     /// Records a cursor advance that was applied in the batch of log entries from `first_index` to
     /// `last_index`. Batches must be recorded in log order.
     ///
-    /// Replicas group log entries into batches differently. So a query may use an index from
-    /// another replica that lies inside this batch. It is then unknown whether the advance came
-    /// before or after that index, and it counts as both.
+    /// Each replica groups the log entries into batches in its own way. A query may therefore use a
+    /// log index from another replica that lies in the middle of this batch. It is then unknown
+    /// whether the advance came before or after that index, so the advance counts as being on both
+    /// sides of it.
     pub(super) fn record(&mut self, first_index: u64, last_index: u64, advance: &CursorAdvance) {
         if self.0.len() == ENTRIES_MAX {
             self.merge_closest_pair(last_index);

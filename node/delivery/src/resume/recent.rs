@@ -42,8 +42,8 @@ struct ChangeRecord {
     index: u64,
     /// The log index of the last change that counts for all users.
     shared_index: u64,
-    /// For each user with a private change after `shared_index`, the log index of their last such
-    /// change. The oldest comes first.
+    /// The private changes after `shared_index`, oldest first. A private change counts for only one
+    /// user. Each item holds such a user and the log index of their last private change.
     private: Vec<(UserHash, u64)>,
     cursor_history: CursorHistory,
 }
@@ -108,9 +108,11 @@ impl ShardChanges {
 #[derive(Clone, Default)]
 pub struct RecentChanges {
     shards: Arc<Mutex<BTreeMap<u32, Arc<Mutex<ShardChanges>>>>>,
-    /// Cursor advances from the batches that are being published. An advance is recorded with its
-    /// batch's log index. That index is reported only after the batch's events, so the advances
-    /// wait here.
+    /// Cursor advances from the batches that are being published.
+    ///
+    /// Each advance must be recorded together with the log index of its batch. A shard reports a
+    /// batch's events first and its log index afterwards, so the advances wait here until the index
+    /// is known.
     pending_advances: Arc<Mutex<Vec<CursorAdvance>>>,
 }
 
@@ -128,17 +130,18 @@ impl RecentChanges {
         indexes
     }
 
-    /// Returns whether every change of `group` after `indexes` is still tracked.
+    /// Returns whether the tracked changes of `group` reach back as far as the log position in
+    /// `indexes`.
     pub fn covers(&self, group: GroupId, indexes: &AppliedIndexes) -> bool {
         self.shard(group)
             .is_some_and(|shard| shard.lock().tracked_index(group.0, indexes).is_some())
     }
 
-    /// Returns whether `group` has changed conversation `id` since `indexes`, in a way that counts
-    /// for `user`. A change of the conversation's entry in that user's conversation list counts
-    /// too.
-    ///
+    /// Returns whether `group` has changed conversation `id` since the log position in `indexes`.
     /// Returns `None` if the group's changes are not tracked that far back.
+    ///
+    /// Changes that are private to a user other than `user` do not count. A change of the
+    /// conversation's entry in the conversation list of `user` does count.
     pub fn has_changed(
         &self,
         group: GroupId,
@@ -166,9 +169,9 @@ impl RecentChanges {
         until: &AppliedIndexes,
     ) -> SeqRanges {
         let Some(shard) = self.shard(group) else { return SeqRanges::default() };
-        // The session normally learns of advances after `until` from its hints (live
-        // notifications), so they are left out here. If `until` has no index for this group, the
-        // hints cannot be relied on, so include all later advances.
+        // Leave out the cursor advances after `until`, because the session normally learns of those
+        // from its hints (live notifications). If `until` has no index for this group, the hints
+        // cannot be relied on, so include every advance after `since`.
         let since = since.get(&group.0).copied().unwrap_or_default();
         let until = until.get(&group.0).copied().unwrap_or(u64::MAX);
         let shard = shard.lock();
@@ -218,10 +221,11 @@ impl RecentChanges {
     fn record_batch(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
         let shard = self.shard(group).expect("a shard is registered before its first batch");
         let mut shard = shard.lock();
-        // Take this batch's advances from the pending list, which all shards share. An advance
-        // belongs to this batch only if its conversation is in `conversations`, which includes
-        // every conversation in which the batch has visibly moved a cursor. Leave the advances in
-        // other shards' conversations for those shards to record.
+        // Take this batch's cursor advances from the pending list, which all shards share. Leave
+        // the advances in other shards' conversations for those shards to record.
+        //
+        // An advance belongs to this batch only if its conversation is in `conversations`. That set
+        // includes every conversation in which the batch has visibly moved a cursor.
         let slots = shard.slots.clone();
         let was_split = !shard.unpublished_splits.is_empty();
         let is_in_batch = |advance: &mut CursorAdvance| {
@@ -355,7 +359,8 @@ mod tests {
         let after: AppliedIndexes = [(1, 8), (2, 8)].into();
         assert!(recent.covers(ONE, &before) && !recent.covers(GroupId(2), &before));
 
-        // The user's shard adds one of the new shard's conversations to their list.
+        // Shard 1 is the user's shard. It adds a conversation of the new shard to the user's
+        // conversation list.
         recent.record_batch(ONE, 9, &[in_moved].into());
         assert_eq!(recent.has_changed(ONE, &after, in_moved, &alice), Some(true));
         assert_eq!(recent.has_changed(GroupId(2), &after, in_moved, &alice), Some(false));

@@ -48,13 +48,14 @@ const _: () = assert!(
 /// The position from which a reconnecting device resumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResumeToken {
-    /// All events up to these indexes had reached the connection.
+    /// The applied log index of each shard. When the token was issued, all events up to these
+    /// indexes had reached the connection.
     pub indexes: AppliedIndexes,
     /// The conversations with messages that the device had not acknowledged, or `None` if not
     /// known.
     pub unacked: Option<BTreeSet<ConversationId>>,
-    /// Whether the user was in any channel. The next connection must subscribe to those even if
-    /// they have not changed.
+    /// Whether the user was a member of any channel. The next connection must subscribe to the
+    /// user's channels, even if they have not changed.
     pub has_channels: bool,
     /// Whether the connection may have been sent only the head (the latest seq) of some
     /// conversations instead of their messages.

@@ -118,8 +118,10 @@ fn is_joining(config: &ClusterConfig, identity: Fingerprint) -> bool {
     node.is_some_and(|node| node.state == NodeState::Joining)
 }
 
-/// Rejects a replacement token if the node that it replaces has since been removed. The error
-/// explains this in full, because the joining node knows nothing about the replaced node.
+/// Rejects a join token that was created to replace a node, if that node has since been removed.
+///
+/// The error explains the situation in full, because the joining node knows nothing about the node
+/// that it was to replace.
 fn check_replaced_node_exists(config: &ClusterConfig, secret: Fingerprint) -> Result<(), Problem> {
     let token = config.admission.join_tokens.iter().find(|token| token.secret == secret);
     match token.and_then(|token| token.replaces) {

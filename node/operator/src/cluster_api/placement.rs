@@ -27,9 +27,11 @@ use super::{AdminState, Operator, outcomes};
 ///
 /// Drains or decommissions a node, or undoes either.
 ///
-/// `from` names the state to undo: with it, the request undoes no other state. With `dryRun`, only
-/// reports what would move. Decommissioning a node that was already removed reports it as
-/// `removed`, because the request may be a retry after a lost response.
+/// When undoing, `from` can name the state to undo. The request then undoes only that state. With
+/// `dryRun`, the request only reports what would move.
+///
+/// Decommissioning a node that was already removed succeeds and reports it as `removed`, because
+/// the request may be a retry after a lost response.
 #[utoipa::path(
     post, path = "/v1/cluster/nodes/{node}/state",
     operation_id = "setNodeState",
@@ -66,10 +68,12 @@ pub(super) async fn set_state(
     Ok(Json(NodeStateChange { node: node.0, state, moves, voters_after, dry_run }))
 }
 
-/// Checks that `node` is in the state `from`, which the operator wants to undo.
+/// Checks that `node` is still in the state `from`, before an operator's request takes it out of
+/// that state.
 ///
-/// This keeps the request from undoing a different change that another operator or the cluster has
-/// made since. A node that is ready also passes the check, because there is nothing left to undo.
+/// Another operator or the cluster may have changed the node's state in the meantime, and the
+/// request must not undo that other change. A node that is ready also passes the check, because
+/// there is nothing left to undo.
 fn require_state(config: &ClusterConfig, node: NodeId, from: NodeState) -> Result<(), Problem> {
     let Some(current) = config.nodes.get(&node).map(|record| record.state) else { return Ok(()) };
     let hint = match current {
@@ -107,7 +111,8 @@ fn min_voter_count(config: &ClusterConfig) -> usize {
 
 /// Describes the splits, moves and node removals among `commands`.
 fn plan_steps(config: &ClusterConfig, commands: &[Command]) -> Vec<PlanStep> {
-    // A new shard starts with the voters of the one that it was split from.
+    // A shard that a split creates starts with the voters of its parent. `origins` maps each such
+    // new shard to the existing shard whose voters it starts with.
     let splits = config.shards.iter().filter_map(|(id, it)| Some((it.splitting.as_ref()?.to, *id)));
     let mut origins: BTreeMap<GroupId, GroupId> = splits.collect();
     let mut last_group = config.shard_groups().max().unwrap_or(GroupId::META);

@@ -196,8 +196,8 @@ async fn lost_shards(
 struct Recency {
     /// The term and index of the copy's last entry.
     ///
-    /// `None` for a backup that was taken before the shard was split off, or in another history
-    /// epoch. Such a backup therefore sorts as older than any replica.
+    /// This is `None` for a backup that was taken before the shard was split off, and for a backup
+    /// from another history epoch. `None` makes such a backup sort as older than any replica.
     last_entry: Option<(u64, u64)>,
     /// When the backup was taken. For a replica this is the maximum value, so a replica wins a tie
     /// with a backup.

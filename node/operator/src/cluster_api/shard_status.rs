@@ -16,7 +16,7 @@ use shard::routing::rpc::{PeerRequest, RpcHandlers};
 use super::AdminState;
 use super::placement::raw_ids;
 
-/// How long one replica may take for a diagnosis before the next is asked.
+/// How long to wait for one replica's diagnosis before asking the next replica.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Collects the status of this node's and the reachable replicas of `groups`.

@@ -42,7 +42,8 @@ pub(super) async fn start(
             (StatusCode::ACCEPTED, Json(body)).into_response()
         }
         Err(error @ Error::Busy) => {
-            // Use `Problem`, because `OperationsError` has no field for the retry delay.
+            // Respond with a `Problem` instead of the usual `OperationsError`, which has no field
+            // for the retry delay.
             ApiError(Problem::new(ProblemCode::Overloaded, error.to_string())).into_response()
         }
         Err(error) => problem(StatusCode::INTERNAL_SERVER_ERROR, "internal", &error.to_string()),

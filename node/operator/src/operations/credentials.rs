@@ -77,8 +77,8 @@ pub(super) async fn drain(State(state): State<OperationsState>) -> Response {
     Json(NodeDrained { node: state.node.node_id() }).into_response()
 }
 
-/// `POST /claim`: opens an operator claim. The route needs no bearer token, but the body must be
-/// signed with this node's key.
+/// `POST /claim`: adds a claim, which is a secret with which a new operator can register. The route
+/// needs no bearer token, but the body must be signed with this node's key.
 pub(super) async fn claim(State(state): State<OperationsState>, body: Bytes) -> Response {
     let Ok(signed) = proto::json::from_slice::<NodeSignedClaim>(&body) else {
         let detail =

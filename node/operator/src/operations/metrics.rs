@@ -18,8 +18,8 @@ const SECONDS_BUCKETS: [f64; 16] = [
     0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0,
 ];
-/// Buckets of all other histograms. They range from 1 to the size limits of a log entry and of a
-/// batch.
+/// The buckets of the histograms that count things. They range from 1 up to the size limits of a
+/// log entry and of a batch.
 const COUNT_BUCKETS: [f64; 7] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4096.0];
 /// How often unscraped samples are folded into their histograms, so that they do not accumulate.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);

@@ -66,8 +66,8 @@ impl AgreedClock {
 
     /// Compares the system clock with those of the peers. Never returns.
     ///
-    /// `peers` gives the last reports of the reachable peers in milliseconds since 1970, or `None`
-    /// if the cluster has no other node.
+    /// `peers` returns the time that each reachable peer last reported, in milliseconds since 1970.
+    /// It returns `None` if the cluster has no other node.
     pub async fn track_peers(&self, peers: impl Fn() -> Option<Vec<u64>>) {
         let mut rejected_since: Option<Instant> = None;
         let mut interval = ISOLATED_INTERVAL;
@@ -126,8 +126,8 @@ fn clocks_agree(a_us: u64, b_us: u64) -> bool {
     a_us.abs_diff(b_us) < AGREEMENT_US
 }
 
-/// Returns the time on which a majority of this node and its reachable `peers` agree, if there is
-/// one. All times are in microseconds.
+/// Returns the time on which a majority of the clocks agree, if there is such a time. The clocks
+/// are this node's own and those of the reachable `peers`. All times are in microseconds.
 fn majority_time(system: u64, steady: u64, peers: &[u64]) -> Option<u64> {
     let is_majority = |count: usize| count * 2 > peers.len() + 1;
     let has_stepped = system.abs_diff(steady) > STEP_US;

@@ -103,8 +103,10 @@ fn variable_name(path: &str) -> String {
     format!("{PREFIX}{}", path.to_uppercase().replace('.', "__"))
 }
 
-/// Sets the key at the dotted `path`. Does nothing if a part of the path that must be a table has a
-/// value of another type in the file. That is reported later as an error in the file.
+/// Sets the key at the dotted `path`.
+///
+/// Does nothing if the file has a value of another type where the path needs a table, for example
+/// `a = 1` for the path `a.b`. That value is reported later as an error in the file.
 fn set(table: &mut toml::Table, path: &str, value: toml::Value) {
     let Some((name, rest)) = path.split_once('.') else {
         table.insert(path.to_owned(), value);

@@ -50,8 +50,9 @@ pub struct LimitsConfig {
     /// A caller who exceeds the limit is slowed down. The burst can be spent at twice the sustained
     /// rate.
     pub cpu_ms: RateLimit,
-    /// Bytes proposed to the Raft log, per user or IP address as for `cpu_ms`. A command that the
-    /// shard refuses counts 16 times its size, because no storage quota limits such commands.
+    /// Bytes proposed to the Raft log. Like `cpu_ms`, this is counted per user or IP address. If
+    /// the shard refuses a command, the command counts 16 times its size, because no storage quota
+    /// limits refused commands.
     pub log_bytes: RateLimit,
     /// Typing indicators per user. Further ones are dropped.
     pub typing: RateLimit,
@@ -86,7 +87,7 @@ impl Default for LimitsConfig {
         Self {
             // A quarter of a core.
             cpu_ms: RateLimit::new(250, 1_000),
-            // Enough for the rate of `sends`, at 400 bytes per message.
+            // Enough for the message rate that `sends` allows, at 400 bytes per message.
             log_bytes: RateLimit::new(4 << 20, 8 << 20),
             typing: RateLimit::new(10, 50),
             // Far more than a human sends, and close to the throughput of one shard.

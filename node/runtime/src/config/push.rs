@@ -86,7 +86,7 @@ impl Default for PushConfig {
             grace_ms: 2000,
             retry_min_ms: 1000,
             retry_max_ms: 2 * 3600 * 1000,
-            // About half a day with the delays above.
+            // With the retry delays above, this many attempts take about half a day.
             attempts_max: 18,
             give_up_after_ms: 24 * 3600 * 1000,
             ca_file: None,

@@ -144,7 +144,8 @@ impl Budget {
         }
     }
 
-    /// Waits until the payer is within `limits.log_bytes`.
+    /// Waits until the payer no longer exceeds `limits.log_bytes`, the rate limit on bytes proposed
+    /// to the Raft log.
     pub async fn wait_for_log(&self) {
         while let Some(available_at) = self.log_available_at() {
             stats::LOG_THROTTLED.increment(1);

@@ -43,11 +43,12 @@ struct HttpConnectionMeter(Mutex<MeterState>);
 struct MeterState {
     address: Arc<Budget>,
     new_connections: Arc<Budget>,
-    /// Whether the last read was within the grace allowance. If so, `new_connections` pays for the
-    /// work that follows.
+    /// Whether the connection still counted as new at its last read, which means that it had not
+    /// used up its grace allowance. If so, the work that follows is charged to `new_connections`,
+    /// unless an account pays for it.
     is_new: bool,
     /// The budget of the account that last authenticated on this connection, and the last time at
-    /// which a lease was held.
+    /// which a request held a `ConnectionLease`, which charges the connection to that account.
     account: Option<(Arc<Budget>, Instant)>,
     lease: ConnectionLease,
     /// What is left of the grace allowance, in microseconds of CPU time.

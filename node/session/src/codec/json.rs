@@ -147,8 +147,8 @@ impl JsonCodec {
                 Err(invalid) => {
                     let result = Err(json_problem(&invalid.error));
                     // `conversation` and `message_id` can stay empty, because the response does not
-                    // use them. It echoes whichever fields of the item could be parsed, and takes
-                    // those from the `PendingItem` that is stored here.
+                    // use them. The response instead echoes the fields of the item that could be
+                    // parsed, which it takes from the `PendingItem` stored here.
                     let conversation = None;
                     let message_id = String::new();
                     let tag = frame.add_item(PendingItem::Invalid(invalid));

@@ -72,8 +72,8 @@ impl Session {
     /// Records that `slots` could not be read when a JSON client connected, at `opened_at`.
     ///
     /// A device is not sent the messages that it sent itself before it connected. To know which
-    /// messages those are, the connection must read the conversation. For `slots`, it does that
-    /// later, once they can be read.
+    /// messages those are, the connection must read each conversation. For the conversations in
+    /// `slots`, that read is postponed until the slots are readable again.
     pub(crate) fn record_unreadable(&mut self, slots: &BTreeSet<u16>, opened_at: Timestamp) {
         self.deliveries.record_unreadable(slots, opened_at);
     }
@@ -98,8 +98,11 @@ impl Session {
         self.with_status = true;
     }
 
-    /// Records that the connection starts to track some conversations only when they change. This
-    /// is the case if it has resumed from a token, or if the user's conversation list is long.
+    /// Records that the connection does not track all of the user's conversations from the start.
+    /// It begins to track each of the others when that conversation changes.
+    ///
+    /// This is the case if the connection has resumed from a token, or if the user's conversation
+    /// list is long.
     pub(crate) fn track_lazily(&mut self) {
         self.tracks_lazily = true;
     }
@@ -145,8 +148,8 @@ impl Session {
         }
     }
 
-    /// Returns the conversations in which the device's next connection would have something to
-    /// deliver, even if nothing new happens until then.
+    /// Returns the conversations that have something left to deliver if the device reconnects, even
+    /// if nothing new happens in them before that.
     ///
     /// Returns `None` if that cannot be determined yet.
     pub(crate) fn unconfirmed(&self) -> Option<BTreeSet<ConversationId>> {
@@ -181,8 +184,8 @@ impl Session {
         self.deliveries.last_seq(conversation)
     }
 
-    /// Returns whether the caller may suppress the hint for a message that the client sent on this
-    /// connection, and that the connection has acknowledged.
+    /// Returns whether the caller may suppress the hint (live notification) for one of the client's
+    /// own messages. The message must have been sent and acknowledged on this connection.
     ///
     /// The hint may be suppressed if it has not arrived yet and would be redundant. In that case,
     /// this function records the hint as seen.
@@ -275,9 +278,10 @@ impl Session {
                     self.emit(SessionOutput::Left(*conversation));
                 }
                 self.deliveries.untrack(*conversation);
-                // A load of the device's positions may still be in progress. Its result may be from
-                // before the user was removed, and would then make the connection track the
-                // conversation again. Request a refresh of the position, which would undo that.
+                // A load of the device's positions may still be in progress, and may have read the
+                // shard before the user was removed. Its result would then make the connection
+                // track the conversation again. Request a refresh of the position, which finds that
+                // the user is no longer a member and stops the tracking again.
                 let action = self.deliveries.request_refresh(*conversation);
                 self.emit_caught_up();
                 action
@@ -343,8 +347,9 @@ impl Session {
             sent_earlier || is_own(sends, identity.device, message)
         };
         // If messages are sent with their status, hold back the user's own messages until the slot
-        // is fresh. Until then, this replica may lag. It could then report an older status than
-        // another node has already sent to the client.
+        // is fresh, which means that a read barrier has completed since the connection opened.
+        // Before that, this replica may lag, and could report an older status than the client has
+        // already received from another node.
         let may_lag = self.with_status && !self.freshness.is_fresh(conversation);
         let must_wait = |message: &Message| may_lag && message.sender == identity.user;
         if let Some(batch) = self.deliveries.accept_page(conversation, page, should_skip, must_wait)
@@ -366,8 +371,9 @@ impl Session {
         }
     }
 
-    /// Marks `slots` as fresh, and continues the deliveries and status updates that waited for
-    /// them.
+    /// Marks `slots` as fresh, which means that a read barrier on their shard has completed since
+    /// the connection opened. Then continues the deliveries and status updates that were waiting
+    /// for those slots.
     pub(crate) fn handle_fresh(&mut self, slots: &BTreeSet<u16>) {
         for conversation in self.freshness.mark_fresh(slots) {
             self.deliveries.unpause(conversation);
@@ -412,7 +418,8 @@ impl Session {
         } else if self.deliveries.kind(id).is_none() {
             self.buffer_early_progress(id, affected);
         } else if self.ensure_fresh(id, affected) {
-            // Include the progress that hints reported in the meantime.
+            // Also report the progress that was held back earlier, either because the position in
+            // the conversation was not loaded yet or because the status update was deferred.
             let mut all = self.early_progress.remove(&id).unwrap_or_default();
             all.insert_all(&self.freshness.take_deferred(id));
             all.insert_all(affected);
@@ -482,8 +489,8 @@ impl Session {
         self.freshness.add_waiter(id);
     }
 
-    /// Buffers the messages that other members have received or read in a conversation whose
-    /// position is not loaded yet.
+    /// Remembers that other members have received or read the `affected` messages, in a
+    /// conversation whose position this connection has not loaded yet.
     ///
     /// For example, another member may read one of the user's messages while the connection is
     /// still opening. The hint about that arrives only once, so it must be kept until the position
@@ -508,11 +515,11 @@ impl Session {
         }
     }
 
-    /// Emits a status update if `affected` is not empty, or if the watermarks have risen above
-    /// those that were last sent.
+    /// Emits a status update if the receipt watermarks have risen above those that were last sent,
+    /// or if `affected` is not empty.
     ///
-    /// The messages between the old and the new watermarks are added to `affected`, but only if the
-    /// old watermarks had been read from the replica.
+    /// The messages between the old and the new watermarks are added to `affected`. That is skipped
+    /// if the old watermarks were only taken from hints, and never read from the replica.
     pub(super) fn emit_status(
         &mut self,
         id: ConversationId,

@@ -288,7 +288,8 @@ async fn a_sender_does_not_get_its_own_message_back() {
     script.session.handle_hint(hint(from_bob(6)));
     script.expect_live(6);
 
-    // The outcome arrives first, with another message in between.
+    // Second case: the outcome of the send arrives before the hint for it, and a message from Bob
+    // arrives between the two.
     let mut script = Script::live(4);
     let ticket = script.send(9, "mine");
     script.session.handle_outcome(ticket, accepted(6));

@@ -26,7 +26,8 @@ impl DeliveryTracker {
         self.skips_old_changes = true;
     }
 
-    /// Undoes [`Self::skip_old_changes`], because the device has confirmed a change.
+    /// Undoes [`Self::skip_old_changes`]. This is for a device that has confirmed a change in the
+    /// past, because such a device is still sent the changes made before the connection opened.
     pub(crate) fn keep_old_changes(&mut self) {
         self.skips_old_changes = false;
     }

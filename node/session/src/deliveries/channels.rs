@@ -71,9 +71,9 @@ impl DeliveryTracker {
         let requested = self.channel_starts.get(&id).map(|seq| seq.0.max(position.next.0 - 1));
         let near_the_end = position.last.0.saturating_sub(GAP_MAX)..=position.last.0;
         let start = requested.filter(|seq| near_the_end.contains(seq)).unwrap_or(position.last.0);
-        // The user may have been removed and have rejoined, and the hint about the removal can
-        // arrive after the connection has already sent posts from after the rejoin. Start after
-        // those posts, so that they are not sent again.
+        // Suppose that the user was removed and has rejoined. The hint about the removal can arrive
+        // late, when the connection has already sent posts from after the rejoin. Start after those
+        // posts, so that they are not sent again.
         Seq(start.max(self.left.get(&id).map_or(0, |next| next.0.saturating_sub(1))))
     }
 
@@ -94,8 +94,8 @@ impl DeliveryTracker {
         }
     }
 
-    /// Handles a check that found the user to be a member. Returns the head to send to the client,
-    /// or `None` if delivery simply continues where it was.
+    /// Handles a membership check that found the user to be a member of the channel. Returns the
+    /// channel's head to send to the client, or `None` if delivery simply continues where it was.
     pub(crate) fn accept_channel(
         &mut self,
         id: ConversationId,
@@ -107,18 +107,18 @@ impl DeliveryTracker {
         let start = self.channel_start(id, &position);
         let mut continues = false;
         if let Some(state) = self.conversations.get_mut(&id) {
-            // Delivery can continue where it was only if the user may see everything that has not
-            // been sent yet. That is not the case if they have left and rejoined, or if the unsent
-            // posts have expired.
+            // Delivery can continue from its current position only if the user may still see
+            // everything that has not been sent yet. That is not the case if the user has left and
+            // rejoined, or if the unsent posts have expired.
             let is_visible =
                 position.next <= state.next && position.next_change <= state.next_change;
             continues = is_visible && !state.is_far_behind(last_seq, last_change);
             if !continues {
                 state.next = state.next.max(last_seq.next());
             }
-            // The check has read a state that is at least as new as all hints so far. So its last
-            // seq and last change can replace the known ones. This also makes `must_skip` false
-            // again.
+            // The membership check has read a state of the channel that is at least as new as all
+            // hints so far. So the last seq and last change from that check can replace the ones in
+            // `state`. This also makes `must_skip` false again.
             state.last_seq = last_seq;
             state.last_change = last_change;
             state.trusts_hints = true;

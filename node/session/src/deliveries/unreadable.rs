@@ -1,11 +1,13 @@
 //! Decides which messages were stored before a connection opened, for a shard that was unavailable
 //! at that time.
 //!
-//! For a shard that was available, these are the messages up to the last seq that each conversation
-//! had when the connection opened. For an unavailable shard that seq is unknown, so each message's
-//! timestamp is compared with the time at which the connection opened. The timestamp comes from
-//! another node's clock, so it is trusted only for messages that were already stored when the
-//! connection first read the conversation.
+//! Normally the connection notes each conversation's last seq when it opens, and the messages up to
+//! that seq are the old ones. If the shard was unavailable, that seq is unknown. A message then
+//! counts as old if both of these hold:
+//!
+//! - Its timestamp is before the time at which the connection opened.
+//! - It was already stored when the connection first read the conversation. The timestamp alone is
+//!   not trusted, because it comes from another node's clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,13 +20,17 @@ use super::{DeliveryTracker, DevicePosition};
 pub(super) struct UnreadableSlots {
     slots: BTreeSet<u16>,
     opened_at: Timestamp,
-    /// The cutoffs of the conversations in these slots that have been read since.
+    /// A `Cutoff` for each conversation in these slots that has been read since the connection
+    /// opened.
     cutoffs: BTreeMap<ConversationId, Cutoff>,
 }
 
 impl UnreadableSlots {
-    /// Sets the conversation's cutoff, if the conversation is in one of the unreadable slots and
-    /// its position has now been loaded for the first time.
+    /// Records the cutoff of conversation `id`, which identifies the messages that were stored
+    /// before the connection opened.
+    ///
+    /// This happens only if the conversation is in one of the unreadable slots, and only the first
+    /// time that its position is loaded.
     pub(super) fn record_position(&mut self, id: ConversationId, position: &DevicePosition) {
         if self.slots.contains(&id.slot()) {
             let cutoff = Cutoff { last: position.last, opened_at: self.opened_at };

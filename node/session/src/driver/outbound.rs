@@ -112,9 +112,9 @@ impl Driver {
                 let Some(mut since) = status_sent_through else {
                     return Ok((loaded, NewestConfirmed::new()));
                 };
-                // If this JSON client has not resumed from a token, the node cannot know which
-                // status updates it has missed. In that case clear `since`, the log indexes up to
-                // which the client has been sent every status update.
+                // `since` holds the log indexes up to which this JSON client has been sent every
+                // status update. If the client has not resumed from a token, the node cannot know
+                // which updates it has missed, so clear `since`.
                 if !is_reload && matches!(loaded.mode, LoadMode::Full | LoadMode::Reset) {
                     since.clear();
                 }
@@ -130,8 +130,8 @@ impl Driver {
         }));
     }
 
-    /// Reloads the conversations in the slots whose events were missed. While another load is in
-    /// flight, it does nothing, and the mailbox keeps collecting such slots.
+    /// Reloads the conversations in the slots whose events this session has missed. Does nothing
+    /// while another load is in flight. The mailbox keeps collecting such slots until a later call.
     pub(super) fn reload_lagging_slots(&mut self) {
         let (Some(mailbox), Some(identity)) = (&self.mailbox, &self.identity) else { return };
         if !self.positions_loaded || self.loads_in_flight > 0 {
@@ -157,7 +157,8 @@ impl Driver {
         }));
     }
 
-    /// Handles the result of the initial position load, or of a reload of all or some `slots`.
+    /// Handles the result of loading the device's positions in its conversations. The load is
+    /// either the initial one or a reload. `slots` is set if a reload was limited to those slots.
     pub(super) fn handle_positions_loaded(
         &mut self,
         loaded: LoadedPositions,
@@ -202,8 +203,9 @@ impl Driver {
             LoadMode::Reset => self.session.handle_reset(),
             LoadMode::Full => {}
         }
-        // A JSON client must be sent the status updates that it missed. If this is a reload, it has
-        // missed some. If the connection was resumed from a token, it may have missed some.
+        // A JSON client must be sent the status updates that it missed. It has certainly missed
+        // some if this is a reload, and may have missed some if the connection was resumed from a
+        // token.
         let is_reload = std::mem::replace(&mut self.positions_loaded, true);
         if !is_reload && !self.binary {
             self.session.record_unreadable(&unavailable, self.opened_at);
@@ -216,9 +218,9 @@ impl Driver {
                 let last = positions.iter().map(|(id, position)| (*id, position.last));
                 self.status_to_resend =
                     status_resend::messages_to_report(last, std::mem::take(&mut confirmed));
-                // If some shards were unavailable, forget up to which log indexes the client has
-                // been sent every status update. The later reload of those shards then also reports
-                // the status of their newest messages.
+                // If some shards were unavailable, clear the record of how far the client has been
+                // sent status updates. When those shards are reloaded later, the status of their
+                // newest messages is then reported too.
                 if !unavailable.is_empty() {
                     self.status_sent_through.clear();
                 }
@@ -229,10 +231,11 @@ impl Driver {
             None => self.session.handle_positions(positions, &fresh),
         }
         self.note_missed_status(missed, confirmed);
-        // Read the watermarks of the recently active conversations. A binary client is always sent
-        // the current watermarks. For a JSON client, they are read only after a reload: its
-        // protocol has no frame for watermarks, and reports a message's status only when it
-        // changes.
+        // Read the watermarks of the recently active conversations.
+        //
+        // A binary client is always sent the current watermarks. The JSON protocol has no frame for
+        // watermarks, and reports a message's status only when it changes. For a JSON client, the
+        // watermarks are therefore read only after a reload.
         if self.binary || is_reload {
             recent.into_iter().for_each(|id| self.session.request_watermarks(id));
         }
@@ -284,8 +287,8 @@ impl Driver {
     /// receive anything more in the meantime.
     pub(super) async fn check_suspension(&mut self) {
         let (Some(mailbox), Some(identity)) = (&self.mailbox, &self.identity) else { return };
-        // Clear the mailbox's record of the suspension before reading the user's state. If the user
-        // is suspended again too late for that read to see it, the mailbox then reports the new
+        // Clear the mailbox's record of the suspension first, and then read the user's state. If
+        // the user is suspended again just after the read, the mailbox then reports that new
         // suspension.
         mailbox.clear_suspension();
         if let Some(reason) = setup::end_reason_after_suspension(&self.context, identity).await {
@@ -306,8 +309,8 @@ impl Driver {
     /// every hint has now been taken.
     pub(super) fn drain_mailbox(&mut self) -> AppliedIndexes {
         let applied = self.context.checkpoints();
-        // Empty the mailbox only after `applied` has been read. Every hint up to `applied` has then
-        // already been posted, so it is taken here.
+        // Read `applied` first, and empty the mailbox afterwards. Every hint up to `applied` was
+        // posted before `applied` was read, so this order is sure to take all of them.
         if let Some(mailbox) = &self.mailbox {
             mailbox.take_all(&mut self.hints);
         }
@@ -369,15 +372,17 @@ impl Driver {
         let mut applied = self.drain_mailbox();
         self.handle_hints();
         // Issue no token while positions are loading or a shard is unavailable. In both cases the
-        // connection may have missed events. The next connection looks only at what happened after
-        // the token's log indexes, so those indexes must not pass a missed event until its
-        // conversation has been read again.
+        // connection may have missed events, and has not yet read the affected conversations again.
+        // A connection that resumes from the token looks only at what happened after the token's
+        // log indexes, so it would never learn of those events.
         let has_read_all = self.loads_in_flight == 0
             && (self.unavailable.is_none() || planted::bug(planted::Bug::TokenPassesUnreadEvents));
         let unconfirmed = self.session.unconfirmed().filter(|_| has_read_all)?;
         if !self.binary {
-            // The next connection reports only the status changes after the token's indexes. So the
-            // indexes must not be ahead of any status update that has not been sent yet.
+            // The client's next connection is sent only the status changes that come after the
+            // token's log indexes. If those indexes passed a status update that has not been sent
+            // yet, the client would never get it. So use the indexes up to which all status updates
+            // have been sent.
             self.hints_taken_through = Some(applied);
             self.advance_status_sent();
             applied = self.status_sent_through.clone();

@@ -18,9 +18,9 @@ pub(super) struct PendingProposal {
     pub(super) slot: u16,
     pub(super) submitted_at: Instant,
     pub(super) routed: OutcomeFuture,
-    /// Set for JSON clients, whose response to a duplicate message must include the message's
-    /// current status. If the outcome is a duplicate, the router is used to let this node catch up
-    /// first.
+    /// Set only for JSON clients. If a JSON client sends a duplicate message, the response must
+    /// include the message's current status. This router is then used to let this node catch up
+    /// before it responds.
     pub(super) router: Option<Router>,
     pub(super) is_receipt: bool,
 }

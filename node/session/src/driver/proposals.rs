@@ -43,9 +43,9 @@ impl Driver {
         }
         let Proposal { conversation, command, .. } = proposal;
         if let Command::Confirm { read: true, unreadable, .. } = &command {
-            // Wait for the previous receipt if it listed messages that the device could not
-            // decrypt. Receipts can overtake each other. If this receipt were applied first, it
-            // would mark those messages as read, and a message that counts as read stays read.
+            // If the previous receipt listed messages that the device could not decrypt, wait until
+            // it has completed. Otherwise this receipt could overtake it and mark those messages as
+            // read. That could not be corrected, because a message that counts as read stays read.
             if self.has_unreadable_in_flight {
                 self.await_receipts().await;
             }

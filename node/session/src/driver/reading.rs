@@ -27,8 +27,8 @@ use crate::reads::positions::{ReadChannelPositions, read_position};
 use crate::reads::{ReadChanges, ReadMessages, ReadWatermarks, is_permanent};
 use crate::setup;
 
-/// The shards that are unavailable. Maps the exclusive end of each shard's slot range to its lowest
-/// slot that could not be read.
+/// The shards that are unavailable. The key identifies a shard by the exclusive end of its slot
+/// range. The value is the lowest slot of that shard that could not be read.
 #[derive(Default)]
 pub(super) struct UnavailableShards(BTreeMap<u16, u16>);
 
@@ -75,8 +75,9 @@ impl Driver {
             Entry::Vacant(entry) => {
                 entry.insert(slot);
                 metrics::counter!("synod_session_reads_postponed_total").increment(1);
-                // Wait until the user's own shard is readable too, because some reads and the later
-                // reload of the positions need that shard.
+                // Wait for two shards to become readable: the unavailable one, and the user's own.
+                // The user's shard is needed by some reads, and for reloading the device's
+                // positions afterwards.
                 let slots = [slot, identity.user.slot()];
                 let readable = setup::wait_until_readable(Arc::clone(&self.context), slots);
                 self.background.push(readable.map(move |()| Completion::Readable(end)).boxed());

@@ -30,7 +30,8 @@ use crate::status_resend::{self, NewestConfirmed, ReadMissedStatus, StatusChange
 /// The cost of reading a conversation and its members. The unit is the cost of reading one message.
 const CONVERSATION_READ_COST: usize = 8;
 
-/// Conversations in which the connection got no hint for some status updates.
+/// The conversations in which the connection may have missed status updates, because it got no hint
+/// for them.
 #[derive(Default)]
 pub(super) struct MissedStatus {
     /// The conversations, with the most recently active one first.
@@ -80,9 +81,10 @@ impl Driver {
                 continue;
             };
             missed.extend((!affected.is_empty()).then_some((id, affected)));
-            // If the shard's record of recent changes is incomplete, the missed updates are
-            // unknown. That happens, for example, after the replica has installed a snapshot. Fall
-            // back to reporting the current status of a selection of the messages.
+            // If the shard's record of recent changes is incomplete, it is not known which updates
+            // the client missed. That happens, for example, after the replica has installed a
+            // snapshot. Fall back to reporting the current status of the messages that
+            // `messages_to_report` selects, mainly the newest ones.
             untracked.extend((!is_tracked).then(|| (id, self.session.last_seq(id))));
         }
         missed.extend(status_resend::messages_to_report(untracked.into_iter(), confirmed));

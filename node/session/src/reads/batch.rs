@@ -1,7 +1,8 @@
 //! Runs one read for many conversations, on all of their shards concurrently.
 //!
-//! Unlike [`read_keys`](shard::read::history::batch::read_keys), a read may consult the replica's
-//! record of recent changes, and a shard that cannot be read does not fail the others.
+//! This differs from [`read_keys`](shard::read::history::batch::read_keys) in two ways. The read
+//! may consult the replica's record of recent changes. And if one shard cannot be read, the reads
+//! of the other shards still succeed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,11 +50,11 @@ pub(crate) trait ConversationRead:
     ) -> Result<Self::Output, StoreError>;
 }
 
-/// A request that runs `read` for the first elements of `conversations`, up to the first one that
-/// is in another shard.
+/// A request that runs `read` for several conversations of one shard.
 ///
-/// Normally all of them are in the same shard. If a split has moved some to another shard, those
-/// are left unread.
+/// Normally all of `conversations` are in the same shard, but a split may have moved some of them.
+/// The request then stops at the first conversation that is in another shard, and leaves the rest
+/// unread.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 struct ConversationBatch<R: ConversationRead> {
@@ -103,7 +104,7 @@ pub(crate) struct BatchResult<T> {
     pub(crate) outputs: Vec<(ConversationId, T)>,
     /// The slots of the conversations that were read linearizably.
     pub(crate) fresh: BTreeSet<u16>,
-    /// The slots of those that could not be read.
+    /// The slots of the conversations that could not be read.
     pub(crate) unavailable: BTreeSet<u16>,
 }
 

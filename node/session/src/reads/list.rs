@@ -35,8 +35,8 @@ use crate::setup::RECENT_CONVERSATIONS_MAX;
 
 /// The most conversations that one request takes from each index of the list.
 const PAGE_ENTRIES: usize = 4096;
-/// How many changes of the conversation list are read at a time while searching for those made
-/// since a resume token was issued.
+/// The number of conversation list changes to read at a time, when looking for the changes that
+/// were made since a resume token was issued.
 const CHANGES_PER_STEP: usize = 64;
 
 pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
@@ -69,7 +69,7 @@ pub(crate) struct ConversationList {
     pub(crate) unavailable: Vec<Range<u16>>,
 }
 
-/// A conversation that the connection must look at.
+/// The details of one conversation that the connection must check for messages to deliver.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Candidate {
     /// Only the messages after this seq are delivered to the device in this conversation. It comes
@@ -158,8 +158,8 @@ impl ReadList {
         Ok(Some(list))
     }
 
-    /// Adds one page of the dormant entries in whose conversations the device may have missed
-    /// something. Returns the cursor of the next page.
+    /// Adds to `found` one page of the conversations in which the device may have missed something,
+    /// looking only at the dormant entries of the user's list. Returns the cursor of the next page.
     fn find_backlog(
         &self,
         shard: &LocalShard,
@@ -170,12 +170,12 @@ impl ReadList {
         let behind =
             shard.device_backlog(user, self.identity.device, self.backlog.behind, PAGE_ENTRIES)?;
         // The index that was just read lists the conversations whose summary says that this device
-        // is behind. It misses the summaries that were written before the device signed in, because
-        // they do not mention the device.
+        // is behind. A summary that was written before the device signed in does not mention the
+        // device, so the index misses that conversation.
         //
-        // That matters if the device was the user's only one when it signed in. Such a device is
-        // sent the messages that the user's earlier devices did not receive. So in that case, also
-        // read the list's index of entries with undelivered messages.
+        // This matters if the device was the user's only one when it signed in, because such a
+        // device must be sent the messages that the user's earlier devices did not receive. So in
+        // that case, also read the list's index of entries with undelivered messages.
         let is_only_device =
             device.and_then(|it| it.list_start.as_ref()).is_some_and(|start| start.is_only_device);
         let undelivered = if is_only_device {
@@ -197,8 +197,8 @@ impl ReadList {
         Ok(has_more.then_some(next))
     }
 
-    /// Adds the most recently active conversations, because a new connection is sent the delivery
-    /// status of those.
+    /// Adds the user's most recently active conversations to `found`. They are needed because a new
+    /// connection is sent the delivery status of these conversations.
     fn find_recent(
         &self,
         shard: &LocalShard,
@@ -245,10 +245,11 @@ impl ReadList {
     }
 }
 
-/// Reads the conversations that a connection must check, with the recency `wanted` if possible.
+/// Reads which conversations a connection must check. The read uses the recency `wanted` if
+/// possible.
 ///
-/// If the client has a resume token, `since` has the token's indexes, and `required` has the
-/// conversations that the token names.
+/// If the client has a resume token, `since` holds the log indexes in that token, and `required`
+/// holds the conversations that the token names.
 ///
 /// # Errors
 /// If no replica of the user's shard can be read.

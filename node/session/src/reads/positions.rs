@@ -54,8 +54,8 @@ impl IsTracked {
     }
 }
 
-/// Returns whether the shard of `slot` knows everything that has changed after `since`. Reads no
-/// rows.
+/// Returns whether the shard of `slot` has a complete record of what has changed after the log
+/// indexes `since`. Reads no rows.
 ///
 /// # Errors
 /// If no replica of the shard answers.

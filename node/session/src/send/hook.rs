@@ -110,8 +110,9 @@ impl HookClient {
         let id = format!("msg_{}", hex::encode(digest(&SHA256, body.as_bytes())));
         let request = signed_request(&hook.url, &hook.secret, id, self.clock.now(), body);
         // Run the request in its own task, so that it makes progress even if the session's future
-        // is not polled. A sender can keep their own session from being polled. Without a separate
-        // task, they could thus force a timeout, which would bypass a hook that fails open.
+        // is not polled. A malicious sender can keep their own session from being polled. Without a
+        // separate task, that would make the request time out, and a hook that fails open would
+        // then let the message through unchecked.
         let sending =
             timeout(Duration::from_millis(hook.timeout_ms), self.http.send_pooled(request));
         let response = join_or_unwind(AbortOnDropHandle::new(tokio::spawn(sending))).await;
@@ -163,9 +164,11 @@ pub(super) fn author(proposal: &Proposal) -> Option<(&UserId, Permissions)> {
     match &proposal.command {
         Command::Send(SendMessage { sender, body, .. }) => {
             let required = Permissions::to_send(body);
-            // A message that only changes encryption keys needs no permission. It has no content,
-            // so the result is `None`. A system message from the backend has content, but no
-            // permission is required here, because the shard decides whether it needs one.
+            // `required` is empty only for a message that just changes encryption keys. Such a
+            // message has no content, so return `None`.
+            //
+            // A system message from the backend has content, so it has an author. Require no
+            // permission for it here, because the shard decides whether it needs one.
             (required != Permissions::NONE)
                 .then_some((sender, if body.system { Permissions::NONE } else { required }))
         }

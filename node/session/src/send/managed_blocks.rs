@@ -77,8 +77,8 @@ impl SendPipeline {
         self.check_not_blocked_by_peer(id, user).await
     }
 
-    /// Like [`check_not_blocked_in_group`](Self::check_not_blocked_in_group), for a caller that has
-    /// not read the conversation's head.
+    /// Like [`check_not_blocked_in_group`](Self::check_not_blocked_in_group), but for use when the
+    /// conversation's head has not been read yet.
     pub(super) async fn check_not_blocked_by_peer(
         &self,
         id: ConversationId,

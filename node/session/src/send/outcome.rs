@@ -17,7 +17,8 @@ use tokio::time::timeout;
 
 use super::queries::ReadStatus;
 
-/// How long the response to a duplicate waits for a read barrier.
+/// How long the node waits for a read barrier before it answers a send that turned out to be a
+/// duplicate.
 const DUPLICATE_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The retry delay that is suggested when a message is refused because the conversation's access
 /// grant for its attachments is stale.
@@ -29,7 +30,7 @@ const STALE_GRANT_RETRY_AFTER: Duration = Duration::from_millis(200);
 /// Why a command has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProposalError {
-    /// The router failed to get it committed.
+    /// The router failed to get the command committed.
     Route(RouteError),
     /// It was rejected before being proposed.
     NotProposed(Problem),

@@ -28,11 +28,15 @@ use tokio::time::Instant;
 use super::Proposal;
 use super::queries::{AreBothMembers, HasReacted, ReadOwners};
 
-/// How long the node keeps estimating a user's storage usage from one read of it. This also limits
-/// the cache's size: it only holds the users who wrote through this node within that time.
+/// How long the node relies on one read of a user's storage usage before it reads the usage again.
+///
+/// This also limits the cache's size: the cache holds only the users who wrote through this node
+/// within that time.
 const USAGE_CACHE_TTL: Duration = Duration::from_secs(1);
-/// A group's owner who is over quota may step down only if the other owners have quota left. This
-/// is the maximum number of other owners whose storage usage is read for that check.
+/// The maximum number of other owners whose storage usage is read when a group's owner steps down.
+///
+/// An owner who is over quota may step down only if all other owners have quota left. If the group
+/// has more other owners than this, the check fails without reading their usage.
 const SUCCESSORS_MAX: usize = 8;
 
 /// A cache of the estimated storage usage of users who wrote recently. Each estimate is the usage
@@ -195,8 +199,11 @@ impl Policies {
         }
     }
 
-    /// Returns what a member with `role` may do in a conversation now: their permissions, minus the
-    /// actions that the policies forbid and the irreversible ones that have already been taken.
+    /// Returns what a member with `role` may do in a conversation now.
+    ///
+    /// This is the role's permissions, without the actions that the cluster's policies forbid or
+    /// that its feature level does not support yet. Turning encryption on is also left out if the
+    /// conversation is already encrypted.
     pub fn capabilities(&self, head: &ConversationHead, role: Role) -> Permissions {
         let settings = self.cluster.settings();
         let mut capabilities = head.permissions(role);
@@ -264,7 +271,8 @@ impl Policies {
         Ok(())
     }
 
-    /// Adds `cost` to the user's estimate, if there is one and it is below `limit`.
+    /// If the user's storage usage has a cached estimate that is below `limit`, adds `cost` to that
+    /// estimate and returns true. Otherwise returns false.
     fn try_charge_estimate(&self, user: &UserId, cost: u64, limit: u64) -> bool {
         let now = Instant::now();
         let mut cache = self.usage.lock();
@@ -342,8 +350,8 @@ impl Policies {
         // Check the first group on its own. It is usually enough, and the shards of the other
         // groups then need not be read.
         let (first, rest) = shared.split_at(shared.len().min(1));
-        // If a shard does not answer, return its error only when none of the other shards finds a
-        // group that both users are in.
+        // If a shard does not answer, keep checking the others. Return the error only if no other
+        // shard finds a group that both users are in.
         let mut result = Ok(false);
         for groups in [first, rest] {
             for answer in read_each(&self.shards, Recency::Linearizable, &read, groups).await {

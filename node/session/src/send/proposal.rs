@@ -98,7 +98,7 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Wraps a command that cannot start a conversation.
+    /// Creates a proposal for a command that does not start a new direct conversation.
     pub fn new(conversation: ConversationId, command: Command) -> Self {
         Self { conversation, command, new_direct_peer: None }
     }

@@ -84,9 +84,9 @@ impl Query for FindThreadRoot {
         let stored_thread = stored.and_then(|message| message.body.thread);
         let mut root = self.thread;
         for _ in 0..DEPTH_MAX {
-            // If this is a retry, stop at the root that the stored attempt has. A retry must
-            // resolve to that same root, even if a message on the path to it has since been
-            // deleted.
+            // If this is a retry and the earlier attempt was stored, stop at the thread root of
+            // that stored message. A retry must resolve to the same root, even if a message on the
+            // path to the root has since been deleted.
             if stored_thread == Some(root) {
                 break;
             }
@@ -100,7 +100,7 @@ impl Query for FindThreadRoot {
     }
 }
 
-/// The role requirements that nodes of version 0.2 use. They can be deleted in version 0.4.
+/// The role requirements that nodes of version 0.2 use. This type can be deleted in version 0.4.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 enum RoleRequirement {
     Member,
@@ -114,7 +114,8 @@ enum RoleRequirement {
 pub(super) struct Authorize {
     id: ConversationId,
     user: UserId,
-    /// Absent in a request of version 0.2, which has only `permission`.
+    /// The permissions that the user needs. Absent in a request from a node of version 0.2, which
+    /// sends only `permission`.
     #[serde(default)]
     required: Option<Permissions>,
     permission: RoleRequirement,

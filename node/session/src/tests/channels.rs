@@ -182,7 +182,8 @@ async fn connected_user_gets_the_posts_that_directly_follow_their_joining() {
     let channel = Channel { fake, context, alice, bob, id };
     let mut client = connect(&channel.context, &channel.bob).await;
     assert_eq!(received(&mut client).await, ["caught up"]);
-    // The session task does not run between the next three steps.
+    // There is no `await` between the next three calls, so all three happen before the session task
+    // runs again.
     channel.post("earlier");
     channel.add_bob();
     channel.post("welcome");

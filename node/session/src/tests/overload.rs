@@ -60,7 +60,8 @@ async fn offer(mut conn: TestClient, interval: Duration, count: u32) -> usize {
     let mut stored = 0;
     let mut unanswered = 0;
     let mut refusals = 0;
-    // The first attempt since the client last restarted from a refused message.
+    // The tag of the first attempt that the client has made since it last went back to resend a
+    // refused message.
     let mut first_current = 0;
     while stored < count {
         let frame = if next <= count && unanswered < WINDOW {
@@ -102,8 +103,9 @@ async fn offer(mut conn: TestClient, interval: Duration, count: u32) -> usize {
     refusals
 }
 
-/// Runs one client for each pair of `(milliseconds between messages, number of messages)`. Returns
-/// how often each client was refused, and the route.
+/// Runs one client for each item of `loads`, which is a pair of `(milliseconds between messages,
+/// number of messages)`. Returns the number of refusals for each client, and the
+/// `FixedCapacityRoute` that handled their messages.
 async fn run_clients(
     latency: Duration,
     loads: &[(u64, u32)],
@@ -123,7 +125,7 @@ async fn run_clients(
         let conn = connect(&context, &identity).await;
         clients.push(offer(conn, Duration::from_millis(*interval_ms), *count));
     }
-    // Lets the writes of the connection setup complete.
+    // Wait until the writes from setting up the connections have completed.
     sleep(Duration::from_secs(5)).await;
     (join_all(clients).await, route)
 }

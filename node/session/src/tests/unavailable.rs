@@ -38,8 +38,8 @@ struct Fixture {
     /// The slots of Bob's shard, and of the other one.
     slots: [Range<u16>; 2],
     bob: Identity,
-    /// `near` is a user whose direct conversation with Bob is in Bob's shard. The next field is a
-    /// user whose conversation with Bob is in the other shard.
+    /// `near` is a user whose direct conversation with Bob is in Bob's shard. `far` is a user whose
+    /// direct conversation with Bob is in the other shard.
     near: Identity,
     far: Identity,
 }

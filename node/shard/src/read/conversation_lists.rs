@@ -58,11 +58,11 @@ use window::{ListWindow, Selection};
 /// How long a response waits for list updates. This is long enough for a commit on a busy disk, but
 /// short enough that a shard without a leader does not stall the client.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a sign-in waits for a read barrier. If that fails, it waits as long again for an answer
-/// from any replica.
+/// How long a sign-in waits for a linearizable read of the user's conversation list. If that read
+/// fails, the list is read from any replica instead, with the same timeout.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
-/// The timeout for a sign-in's second attempt to read conversations. That attempt reads from any
-/// replica, and covers the conversations whose shards failed their read barrier.
+/// The timeout for a sign-in's second attempt to read conversations. If a shard fails its read
+/// barrier in the first attempt, its conversations are read again from any replica.
 const STALE_START_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of entries in one page of [`ListPages`].
 const PAGE_ENTRIES: usize = 1024;
@@ -78,7 +78,8 @@ pub struct NewEntry {
     pub user: UserId,
     /// The other user, or the group.
     pub to: ListTarget,
-    /// Whether the entry counts against the rate at which other users may add to the list.
+    /// Whether another user added the list's owner without being asked to. Such an entry counts
+    /// against the limit on how fast other users may add conversations to the list.
     pub is_unsolicited: bool,
     /// The user who added the list's owner to the conversation. Only set if `is_unsolicited` is,
     /// and `None` below feature level 3.
@@ -88,13 +89,14 @@ pub struct NewEntry {
 /// The members of a group who did not ask to join it, but were added by another user.
 #[derive(Default)]
 pub struct UnsolicitedMembers {
-    /// The result of [`ConversationLists::check_group_rate`].
+    /// The ids of these members, as returned by [`ConversationLists::check_group_rate`].
     pub users: BTreeSet<UserId>,
-    /// Who has added them; `None` below feature level 3.
+    /// The user who has added these members. `None` below feature level 3.
     pub adder: Option<Adder>,
 }
 
-/// The positions from which a newly signed-in device receives messages in its user's conversations.
+/// For a device that has just signed in: the position in each of its user's conversations from
+/// which it receives messages.
 pub struct DeviceStarts {
     /// See [`chat::Device::start_seqs`].
     pub start_seqs: BTreeMap<ConversationId, Seq>,
@@ -209,7 +211,8 @@ impl ConversationLists {
         Ok(exists)
     }
 
-    /// Returns whether a monotonic read finds conversation `id` deleted.
+    /// Returns whether conversation `id` is deleted, according to a monotonic read. Returns false
+    /// if the read fails.
     pub async fn is_deleted(&self, id: ConversationId) -> bool {
         matches!(Box::pin(self.shards.head(id)).await, Ok(Some(head)) if head.deleted)
     }
@@ -241,7 +244,8 @@ impl ConversationLists {
         receiver: &UserId,
         is_unsolicited: bool,
     ) -> Result<(), Problem> {
-        // If the conversation exists, so do its users.
+        // If the conversation already exists, both of its users exist too, so there is nothing more
+        // to check.
         if self.direct_exists(id, sender).await? {
             return Ok(());
         }
@@ -282,8 +286,8 @@ impl ConversationLists {
         Ok(added.into_iter().collect())
     }
 
-    /// Returns whether each of `users` is a member of `id`. A membership that `viewer` [may not
-    /// see](history::may_see_membership) counts as none.
+    /// Returns whether each of `users` is a member of `id`. The result for a user is also false if
+    /// `viewer` [may not see](history::may_see_membership) that user's membership.
     ///
     /// # Errors
     /// If the conversation's shard is unavailable.
@@ -298,8 +302,10 @@ impl ConversationLists {
         read_keys(&self.shards, recency, &read, users).await
     }
 
-    /// Adds a group to the lists of `members`. `unsolicited` is empty if the members asked to join,
-    /// or if the application added them.
+    /// Adds a group to the conversation lists of `members`.
+    ///
+    /// `unsolicited` names the members whom another user has added without their asking. It is
+    /// empty if the members asked to join, or if the application added them.
     pub async fn add_group_to_lists(
         &self,
         group: &GroupId,
@@ -316,8 +322,8 @@ impl ConversationLists {
         self.add_to_lists(ConversationId::group(group), &entries).await;
     }
 
-    /// Adds a direct conversation to the lists of its two users. `is_unsolicited` and `adder` are for the
-    /// receiver's [entry](NewEntry).
+    /// Adds a direct conversation to the conversation lists of its two users. `is_unsolicited` and
+    /// `adder` are stored in the receiver's [entry](NewEntry) only.
     pub async fn add_direct_to_lists(
         &self,
         sender: UserId,
@@ -333,8 +339,8 @@ impl ConversationLists {
         self.add_to_lists(id, &[own, other]).await;
     }
 
-    /// Adds conversation `id` to the list of each user in `entries`. If an update fails or times
-    /// out, the conversation's shard makes it later, through its outbox.
+    /// Adds conversation `id` to the list of each user in `entries`. If the update of a list fails
+    /// or times out, the conversation's shard updates that list later, through its outbox.
     pub async fn add_to_lists(&self, id: ConversationId, entries: &[NewEntry]) {
         let all = async {
             for batch in entries.chunks(UPDATE_CONCURRENCY) {
@@ -445,8 +451,8 @@ impl ConversationLists {
     }
 }
 
-/// Reads whether a user is a member of conversation `id`. A membership that `viewer` is not allowed
-/// to see counts as none.
+/// Reads whether a user is a member of conversation `id`. The result is also false if `viewer` is
+/// not allowed to see that user's membership.
 #[derive(Clone, Serialize, Deserialize)]
 struct ReadIsMember {
     id: ConversationId,
@@ -470,7 +476,8 @@ impl KeyRead for ReadIsMember {
     }
 }
 
-/// Reads the counts of conversations that other users have recently added to a user's list.
+/// Reads, for each user, the count of conversations that other users have recently added to that
+/// user's list.
 #[derive(Clone, Serialize, Deserialize)]
 struct ReadUnsolicited {}
 

@@ -173,8 +173,8 @@ pub struct VisibleHistory {
     /// `visible_from`.
     #[serde(default)]
     pub deliverable_from: Option<Seq>,
-    /// The first and last seq of the messages that have expired, among those that the user was
-    /// allowed to read. The range may be empty.
+    /// The range of expired messages that the user would otherwise be allowed to read, as its first
+    /// and last seq. The range may be empty.
     pub expired: (Seq, Seq),
     /// The first change that the user may see.
     pub(crate) changes_from: ChangeNumber,
@@ -310,8 +310,10 @@ pub fn is_contact_group(
         && replica.head(id)?.is_some_and(|head| !head.is_channel()))
 }
 
-/// Returns the view of `conversation` for `user`. For a channel, the view is read from storage
-/// again, because ordinary members and read markers are not part of a [`Conversation`].
+/// Returns the view of the already loaded `conversation` for `user`.
+///
+/// For a channel, the view is read from storage instead. A channel's [`Conversation`] includes
+/// neither its ordinary members nor their read markers.
 fn view_of_loaded(
     replica: &ShardReader,
     id: ConversationId,
@@ -566,9 +568,9 @@ impl HistoryReader {
 
     /// Like [`Self::catch_up`], for a reader whose membership has not been checked yet.
     ///
-    /// For a non-member, this never waits for a sequence number, because the length of the wait
-    /// would reveal how long the conversation is. It only confirms, with a linearizable read, that
-    /// the user is not a member.
+    /// A non-member is never made to wait for a seq, because the wait would reveal whether the
+    /// conversation has reached that seq. For a non-member, the function only confirms with a
+    /// linearizable read that the user is not a member.
     pub(crate) async fn catch_up_for(
         &self,
         user: &UserId,

@@ -74,8 +74,8 @@ pub struct Profile {
     pub display_name: String,
     /// The name that an external token issuer has given for the user.
     pub issuer_name: Option<IssuerName>,
-    /// For the external issuer's tokens that do not say when they were issued, the times at which
-    /// they were first presented.
+    /// The time at which each undated token was first presented. A token is undated if it comes
+    /// from the external issuer and does not say when it was issued.
     #[serde(default)]
     pub undated_tokens: UndatedTokens,
     /// The devices that have a session, without their initial cursors and key packages.
@@ -92,7 +92,8 @@ impl Profile {
         self.devices.iter().find(|(id, _)| *id == device).map(|(_, session)| session)
     }
 
-    /// Like [`Profiles::check_session`], as of this profile of `user`.
+    /// Like [`Profiles::check_session`], but decides from this profile, which must be that of
+    /// `user`.
     pub fn check_session(&self, user: &UserId, device: DeviceId) -> Result<(), Problem> {
         check_state(self.state, device == DeviceId::backend(user), self.device(device).is_some())
     }
@@ -302,8 +303,8 @@ impl Profiles {
         self.shards.query(query()).await
     }
 
-    /// Returns whether a cached profile of `user` is recent enough to accept a session, and `admits`
-    /// accepts it.
+    /// Returns whether a session of `user` can be accepted from the cache. That requires a cached
+    /// profile that is at most `SESSION_STALENESS_MAX` old, and for which `admits` returns true.
     pub fn is_admitted(&self, user: &UserId, admits: impl FnOnce(&Profile) -> bool) -> bool {
         let Some(entry) = self.cache.get(user) else { return false };
         let entry = entry.lock();
@@ -324,8 +325,9 @@ impl Profiles {
 
     /// Returns whether `user` hides their read receipts.
     ///
-    /// The cache is used only if the receipt came `over_connection`. If the user has no connection,
-    /// this node is not notified when the setting changes, so the cached value could be stale.
+    /// `over_connection` tells whether the receipt arrived over a connection of the user. The
+    /// cached setting is used only in that case. If the user has no connection, this node is not
+    /// notified when the setting changes, so the cached value could be stale.
     ///
     /// # Errors
     /// If the setting cannot be read.

@@ -42,7 +42,7 @@ use crate::routing::rpc;
 pub trait Query: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Identifies the query on the wire.
     const NAME: &'static str;
-    /// Whether a node that answers this query for another node runs it at low priority. Set it for
+    /// Whether the query runs at low priority when a node answers it for another node. Set this for
     /// queries that may read many rows.
     const IS_BACKGROUND: bool = false;
     /// The answer, which may cross the network.
@@ -142,16 +142,17 @@ impl Recency {
         self.since().map_or(Self::Monotonic, Self::Since)
     }
 
-    /// Returns the recency for a query that must also include everything that earlier queries have
-    /// seen in other shards.
+    /// Returns the recency for a follow-up query, which must be at least as up to date as earlier
+    /// queries of other shards.
     ///
-    /// That is `Linearizable`, except that `Monotonic` stays as it is.
+    /// The result is `Monotonic` if `self` is `Monotonic`, and `Linearizable` otherwise.
     #[must_use]
     pub fn renewed(self) -> Self {
         if self == Self::Monotonic { self } else { Self::Linearizable }
     }
 
-    /// Returns the moment that a read barrier must cover, if one is needed.
+    /// Returns a moment such that the query must see every write acknowledged before it. Returns
+    /// `None` for a monotonic query, which needs no read barrier.
     pub(crate) fn since(self) -> Option<Moment> {
         match self {
             Self::Monotonic => None,
@@ -182,13 +183,14 @@ enum Replicas {
     Placed(Arc<RwLock<TestPlacement>>),
 }
 
-/// Where the shards of a test are. A shard that is not listed is unavailable.
+/// Says which shards are local and which are remote in a test. A shard that is in neither list is
+/// unavailable.
 #[cfg(any(test, feature = "testing"))]
 #[derive(Default)]
 pub struct TestPlacement {
     /// The shards that the node under test serves itself.
     pub local: Vec<LocalShard>,
-    /// Shards that answer queries, but that the node does not hold.
+    /// The shards that the node under test does not hold, but can query.
     pub remote: Vec<LocalShard>,
 }
 
@@ -240,7 +242,7 @@ impl Shards {
         &self.0.router
     }
 
-    /// Returns this node's replica of the shard that owns `slot`. It is for work that a shard's
+    /// Returns this node's replica of the shard that owns `slot`. Use it for work that a shard's
     /// replicas or its leader do on their own rows.
     ///
     /// `None` means only that the node cannot read the shard now, not that the shard has no rows.
@@ -257,8 +259,9 @@ impl Shards {
         }
     }
 
-    /// Returns the shards that this node serves. Unlike [`Shards::local_shard`], it includes a replica
-    /// that is behind what this node has seen elsewhere.
+    /// Returns the shards that this node serves. Unlike [`Shards::local_shard`], this also returns
+    /// a replica that is behind, meaning that this node has seen a later log index of that shard on
+    /// another node.
     pub fn all_local(&self) -> Vec<LocalShard> {
         match &self.0.replicas {
             Replicas::Cluster(remote) => remote.local().served(),

@@ -15,17 +15,18 @@ use crate::state::corrupt_row;
 /// The most rows that one query reads.
 const PAGE_ROWS: usize = 1024;
 
-/// A cross-shard reference: a condition that one row expects to hold in another shard.
+/// A reference from a row to data in another shard. Each variant describes what the row expects to
+/// find there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reference {
-    /// A membership expects that the user has an account, and that the user's list has the
-    /// conversation.
+    /// The user is a member of the conversation. So the user must have an account, and the user's
+    /// conversation list must have an entry for the conversation.
     Member(UserId, ConversationId, ListTarget),
-    /// An entry of the user's conversation list expects that it matches the actual state of the
-    /// conversation.
+    /// The user's conversation list has an entry for the conversation. So the entry must match the
+    /// actual state of the conversation.
     ListEntry(UserId, ConversationId),
     /// One of the user's devices, push registrations or list entries records this seq of the
-    /// conversation. It expects that the conversation has reached that seq.
+    /// conversation. So the conversation must have reached that seq.
     DeliveryCursor(UserId, ConversationId, Seq),
     /// The asset is granted to the conversation.
     Attachment(AssetId, ConversationId),

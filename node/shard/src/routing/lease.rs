@@ -66,8 +66,9 @@ impl MembershipLease {
     /// Waits briefly until this node's membership has been confirmed at least once since it
     /// started.
     ///
-    /// Even reads that may be stale need that confirmation. A node that was removed and restarts on
-    /// its old disk must not serve the history that the cluster has abandoned.
+    /// Even reads that are allowed to be stale must wait for this. The node may have been removed
+    /// in a repair and then restarted on its old disk. It would otherwise serve history that the
+    /// cluster has abandoned.
     pub(crate) async fn require_confirmed_once(&self) -> Result<(), RouteError> {
         let was_confirmed = self.0.borrow().is_some();
         if was_confirmed { Ok(()) } else { Box::pin(self.wait_until_valid()).await }

@@ -135,8 +135,11 @@ impl LocalShard {
         Ok(&self.0.active)
     }
 
-    /// Returns the conversation lists in this replica that may have so many live entries that the
-    /// idle ones are worth making dormant.
+    /// Returns this replica's *crowded* conversation lists: the lists that may have many live
+    /// entries.
+    ///
+    /// A request must read the conversation of every live entry. In a crowded list, it is therefore
+    /// worth making the idle entries dormant, so that they use a stored summary instead.
     pub fn crowded_lists(&self) -> &CrowdedLists {
         &self.0.crowded
     }
@@ -162,13 +165,15 @@ impl Deref for LocalShard {
 /// Whether this node can read a slot itself.
 pub(crate) enum Holding {
     Local(LocalShard),
-    /// This node's replica has not yet applied what this node has already seen on another replica.
+    /// This node's replica is behind: this node has already seen a later state of the shard on
+    /// another replica.
     Behind,
     NotLocal,
 }
 
-/// The set of shard replicas on this node. It is a [`ShardListener`], which is how it learns of
-/// them. Cheap to clone.
+/// The set of shard replicas on this node. Cheap to clone.
+///
+/// It learns of the replicas by being a [`ShardListener`].
 #[derive(Clone)]
 pub struct LocalShards(Arc<Shared>);
 
@@ -178,8 +183,9 @@ struct Shared {
     owners: SlotOwners,
     dormancy: DormancyLimits,
     state: RwLock<State>,
-    /// For each group, the latest moment that a successful read barrier has covered, and the slots
-    /// that the group had then. This bounds how stale this node's reads of the group can be.
+    /// For each group, the start of its latest successful read barrier, and the slots that the
+    /// group had when that barrier completed. This bounds how stale this node's reads of the group
+    /// can be.
     last_barriers: Mutex<BTreeMap<GroupId, (Moment, Range<u16>)>>,
     /// Notified whenever the served shards may have changed.
     changed: watch::Sender<()>,
@@ -190,7 +196,8 @@ struct State {
     replicas: BTreeMap<GroupId, LocalShard>,
     /// For each group in the cluster config, whether this node is among its serving replicas.
     placed: BTreeMap<GroupId, bool>,
-    /// For each group, the highest log index that this node has seen on a replica that it does not
+    /// For each group, the lowest log index that a replica must have applied for this node to read
+    /// from it. This is the highest index that this node has seen on a replica that it does not
     /// serve.
     min_indexes: BTreeMap<GroupId, u64>,
 }
@@ -252,9 +259,10 @@ impl LocalShards {
             let was_placed = state.placed.insert(group, is_placed) == Some(true);
             if let Some(shard) = state.replicas.get(&group).filter(|_| was_placed && !is_placed) {
                 // The shard is no longer placed on this node, so later reads go to other replicas.
-                // Those must not be behind what this node has already read, so raise the minimum
-                // index. Take the stored index into account, because the rows that queries have
-                // read may be one batch ahead of the published index.
+                // Raise the minimum index, so that those replicas cannot return older data than
+                // this node has already read. Queries may have read rows that are one batch ahead
+                // of the published index (`applied_index`), so take the stored index into account
+                // too.
                 let stored = shard.stored_index(group).unwrap_or(0);
                 let seen = stored.max(shard.applied_index());
                 state.raise_min_index(group, seen);
@@ -269,14 +277,15 @@ impl LocalShards {
         let Some(owner) = self.0.owners.owner(slot) else { return Holding::NotLocal };
         let state = self.0.state.read();
         let Some(shard) = state.served(slot, owner) else { return Holding::NotLocal };
-        // Decide which log index the local replica must have reached. After a split, `owner` is the
-        // new group, while the local replica may still be its parent and may not have applied the
-        // split yet. Such a replica must count as behind if this node has already seen the new
-        // group elsewhere.
+        // Decide which log index the local replica must have reached.
         //
-        // So it must also reach the minimum index of `owner`. The two indexes are comparable
-        // because a group that is split off continues its parent's log indexes. A parent that has
-        // not applied the split is below any index of the new group.
+        // After a split, `owner` is the new group, but the local replica may still be the parent
+        // group and may not have applied the split yet. If this node has already seen the new group
+        // on another node, the local replica must count as behind.
+        //
+        // So a parent must also reach the minimum index of `owner`. The indexes of the two groups
+        // are comparable, because a group that is split off continues its parent's log indexes. A
+        // parent that has not applied the split is below every index of the new group.
         let min_index = if shard.group() <= owner {
             state.min_index(shard.group()).max(state.min_index(owner))
         } else {
@@ -337,7 +346,9 @@ impl LocalShards {
         self.0.changed.send_replace(());
     }
 
-    /// Returns the highest log index of `group` that this node has seen on another node.
+    /// Returns the lowest log index that a replica of `group` must have applied for this node to
+    /// read from it. `observe` raises it to each index that this node sees on another node, and
+    /// `require_index` can raise it too.
     pub fn min_index(&self, group: GroupId) -> u64 {
         self.0.state.read().min_index(group)
     }
@@ -376,7 +387,8 @@ impl LocalShards {
     fn replace(&self, group: GroupId, slots: Range<u16>, index: u64) {
         let mut state = self.0.state.write();
         // A replica can apply a split before this node gets the cluster config that announces the
-        // new group. Until then, treat the new group as placed here if this node serves its parent.
+        // new group. Until that config arrives, assume that the new group belongs on this node if
+        // this node serves the parent shard.
         if !state.placed.contains_key(&group) {
             let mut replicas = state.replicas.values();
             let parent = replicas.find(|parent| parent.0.slots.contains(&slots.start));

@@ -38,8 +38,9 @@ pub async fn propose(
         match router.submit(slot, command.clone()).await {
             Ok(outcome) => return Ok(ProposalResult { outcome, retried: attempt > 0 }),
             Err(error) if error.certainty() == Certainty::Unknown => last_error = error,
-            // A definite failure is returned as such only for the first attempt. If a retry fails,
-            // the first attempt may still have been applied, so the outcome stays unknown.
+            // Return a definite failure only if it comes from the first attempt. A retry follows an
+            // attempt whose outcome is unknown. Even if the retry definitely fails, that earlier
+            // attempt may have been applied, so the outcome stays unknown.
             Err(error) if attempt == 0 => return Err(problems::from_route(&error)),
             Err(_) => break,
         }

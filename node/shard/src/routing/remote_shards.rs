@@ -76,7 +76,8 @@ pub struct ShardRead<'a> {
     /// Encodes the request. Not called if the shard is local.
     pub(crate) encode: &'a (dyn Fn() -> Bytes + Sync),
     pub(crate) read_barrier: bool,
-    /// Whether this node's replica has failed the read, so that another must answer it.
+    /// Whether the read has already failed on this node's replica, so that another replica must
+    /// answer it.
     pub(crate) is_damaged_here: bool,
 }
 
@@ -88,7 +89,8 @@ pub enum Routed {
     Remote(Bytes),
 }
 
-/// Chooses the source of each shard and sends it reads. Cheap to clone.
+/// Sends reads to the shards that this node does not hold. For each such shard, it chooses one
+/// replica to read from, called the source. Cheap to clone.
 #[derive(Clone)]
 pub struct RemoteShards {
     node: NodeId,
@@ -115,8 +117,8 @@ impl RemoteShards {
         &self.local
     }
 
-    /// Returns the other nodes that serve `group` and are reachable. The group's current source
-    /// comes first.
+    /// Returns the other nodes that serve `group` and are reachable. The node that this node
+    /// currently reads the group from (its source) comes first.
     pub fn candidates(&self, group: GroupId) -> Vec<NodeId> {
         let mut nodes = self.owners.serving_replicas(group);
         let source = self.sources.lock().get(&group).copied();
@@ -126,7 +128,8 @@ impl RemoteShards {
         nodes
     }
 
-    /// Makes `node` the source of `group`, after it has answered in place of another.
+    /// Makes `node` the source of `group`, that is, the replica to which this node sends its reads.
+    /// Called after `node` has answered in place of the previous source.
     pub fn set_source(&self, group: GroupId, node: NodeId) {
         self.sources.lock().insert(group, node);
     }

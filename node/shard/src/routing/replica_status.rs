@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::peers::PeerClient;
 use super::rpc::{PeerRequest, RpcHandlers};
 
-/// Timeout of a request, which a node answers from memory.
+/// The timeout of a status request. It is short, because a node answers such a request from memory.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// One node's view of a group that it runs. See [`raft::GroupStatus`].
@@ -91,8 +91,11 @@ impl RemoteReports {
         best.map_or((None, 0), |best| (best.effective_leader(), best.term))
     }
 
-    /// If the first of `candidates` lags, returns a candidate that does not. A replica lags if it
-    /// has not yet applied what another replica had applied one polling round earlier.
+    /// If the first of `candidates` is lagging, returns another candidate that is not lagging.
+    /// Otherwise returns `None`.
+    ///
+    /// A replica is lagging if its applied index in the latest polling round is below the highest
+    /// index that any replica reported in the round before.
     pub fn replacement(&self, group: GroupId, candidates: &[NodeId]) -> Option<NodeId> {
         let rounds = self.0.lock();
         let earlier = rounds.previous.iter().filter(|report| report.group == group);

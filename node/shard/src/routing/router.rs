@@ -165,7 +165,8 @@ pub trait RouterBackend: Send + Sync + 'static {
         let _ = (slot, since);
     }
 
-    /// Returns whether a barrier that covers `since` has succeeded on the shard of `slot`.
+    /// Returns whether a read barrier has already succeeded on the shard of `slot`, and covers all
+    /// writes that were acknowledged before `since`.
     fn is_fresh_since(&self, slot: u16, since: Moment) -> bool {
         let _ = (slot, since);
         false
@@ -304,8 +305,9 @@ impl Router {
         groups
     }
 
-    /// Returns whether, at some time within the last `age`, this node is known to have applied all
-    /// acknowledged writes to `slot`.
+    /// Returns whether this node's data for `slot` is at most `age` old. That is so if, at some
+    /// time within the last `age`, this node is known to have applied all acknowledged writes to
+    /// `slot`.
     pub fn is_fresh_within(&self, slot: u16, age: Duration) -> bool {
         self.backend.fresh_at(slot).is_some_and(|at| at.elapsed() <= age)
     }

@@ -87,7 +87,7 @@ pub(super) fn take_step(
     Ok(())
 }
 
-/// Deletes a conversation's mark. Returns whether it had one.
+/// Deletes the row that marks a conversation as active. Returns whether there was such a row.
 pub(super) fn remove_mark(
     tables: &dyn Tables,
     pending: &mut PendingBatch,
@@ -114,7 +114,8 @@ fn read_mark(
 #[derive(Default)]
 pub(crate) struct ActiveIndex {
     state: Mutex<IndexState>,
-    /// Whether the conversations that were active at the replica's start have been added.
+    /// Whether the index has been filled with the conversations that were already active when the
+    /// replica started.
     is_loaded: Mutex<bool>,
 }
 
@@ -182,9 +183,9 @@ impl ActiveIndex {
     ) -> Result<(), StoreError> {
         let members = reader.members(id)?.keys().map(UserHash::new).collect();
         let mut state = self.state.lock();
-        // Keep the index locked between checking that the conversation's activity row exists and
-        // inserting the conversation. If an apply batch deletes the row after the check, that batch
-        // will then find the conversation in the index and remove it.
+        // Keep the index locked from the check of the activity row until the conversation is
+        // inserted. An apply batch may delete the row just after the check. Because of the lock,
+        // that batch then finds the conversation in the index and removes it.
         if reader.activity(id)?.is_some() {
             state.insert(id, members);
         }

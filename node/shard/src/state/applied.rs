@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 pub(super) struct OutboxCounters {
     /// The number of the next item to be enqueued.
     pub(super) next: u64,
-    /// All items up to and including this number have been delivered.
+    /// All outbox items up to and including this number have been delivered.
     pub(super) done: u64,
 }
 

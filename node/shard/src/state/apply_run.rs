@@ -74,7 +74,7 @@ impl OpenEntry {
 
 /// A batch that is being applied.
 pub(super) struct ApplyRun {
-    /// The entries that have not been opened.
+    /// The log entries that the run has not started to apply.
     pub(super) entries: std::vec::IntoIter<CommittedEntry>,
     /// The partly applied entry, if the run has paused in the middle of one.
     pub(super) paused: Option<OpenEntry>,

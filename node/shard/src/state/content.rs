@@ -104,8 +104,8 @@ impl ContentWriter<'_> {
         Ok(())
     }
 
-    /// Returns which row holds the current text of the message that `patch` belongs to: the
-    /// message's own row, or the row of one of its edits.
+    /// Returns which row holds a message's current text, given the message's `patch`. That is
+    /// either the message's own row, or the row of one of its edits.
     ///
     /// The text stays in that row, so other rows can refer to it.
     fn text_source(&self, patch: &MessagePatch) -> Result<TextSource, FatalError> {

@@ -28,15 +28,18 @@ use super::applied::OutboxCounters;
 use super::executor::CachedConversation;
 use super::pending_batch::PendingBatch;
 
-/// The number of written bytes that a command is charged for each list entry that it wakes. The
-/// charge covers the wake, and the two commands and the read that will make the entry dormant
-/// again.
+/// Each list entry that a command wakes is charged to that command as this many written bytes.
+///
+/// The charge covers the wake itself, and also the work of making the entry dormant again later,
+/// which takes two commands and a read.
 const WOKEN_ENTRY_BYTES: usize = 48 << 10;
-/// For at most this long, the responses to a conversation's later commands repeat a wake that the
-/// outbox has not delivered yet. This is long enough to cover a retry after a failover.
+/// The longest time for which a wake is repeated.
+///
+/// While a wake is still waiting in the outbox, the responses to the conversation's later commands
+/// include that wake again. The limit is long enough to cover a retry after a failover.
 const WAKE_REPEATED_MS: u64 = 5000;
 
-/// A wake that may still be in the outbox.
+/// A recent wake of dormant list entries. Its items may still be in the shard's outbox.
 pub(super) struct RecentWake {
     wake: Arc<Wake>,
     at: Timestamp,
@@ -133,8 +136,9 @@ impl Dormancy<'_> {
 
     /// Applies a [`proto::Command::SetActivity`].
     ///
-    /// From feature level 3 on, `Activate` wakes the entries of all members. Upgrades, restores and
-    /// repairs use that. The other steps behave as in version 0.2.
+    /// Below feature level 3, every step behaves as in version 0.2. From level 3 on, the step
+    /// `Activate` wakes the list entries of all members, and the other steps do nothing. Upgrades,
+    /// restores and repairs use `Activate`.
     pub(super) fn set_activity(mut self, step: ActivityStep) -> Result<(), FatalError> {
         if !self.can_be_dormant() {
             return Ok(());
@@ -150,8 +154,8 @@ impl Dormancy<'_> {
         Ok(())
     }
 
-    /// Wakes the list entries of the dormant members who can see the command's change, and of those
-    /// whom the command has removed from the conversation.
+    /// Wakes dormant members' list entries after a command. This applies to the members who can see
+    /// the command's change, and to the users whom the command has removed from the conversation.
     fn wake_after(&mut self, applied: &ApplyResult) -> Result<(), FatalError> {
         let removed = applied.outbox.iter().filter_map(|op| match op {
             OutboxOp::RemoveFromList { user, .. } => Some(user.clone()),
@@ -168,10 +172,12 @@ impl Dormancy<'_> {
         }
         let users = self.members().into_iter().chain(removed);
         let users = Vec::from_iter(users.map(|user| (UserHash::new(&user), user)));
-        // A conversation without a set of dormant members dates from version 0.2, which stored a
-        // summary in every member's list. So all members count as dormant. If version 0.2 has
-        // marked the conversation as active, all those summaries are out of date, and all entries
-        // must be woken even for a private change.
+        // If the conversation has no stored set of dormant members, it dates from version 0.2. That
+        // version stored a summary in every member's list, so all members count as dormant.
+        //
+        // Version 0.2 may also have marked the conversation as active, which means that all those
+        // summaries are out of date. All entries must then be woken, even if only one member can
+        // see this change.
         let mut dormant = match self.cached.dormant.clone() {
             Some(dormant) => dormant,
             None => {
@@ -189,7 +195,10 @@ impl Dormancy<'_> {
         Ok(())
     }
 
-    /// Puts a wake for each of `users` in the outbox, and lists them in the command's response.
+    /// Wakes this conversation's dormant entry in the list of each of `users`.
+    ///
+    /// This adds one `WakeEntry` item per user to the outbox, and lists the users in the command's
+    /// response.
     fn wake(&mut self, users: Vec<UserId>) {
         // The wake needs a unique id. The number of the next outbox item is not enough, because a
         // split or a recovery can reuse that number. Combine the number with the time: that pair is
@@ -210,12 +219,12 @@ impl Dormancy<'_> {
             Some(RecentWake { wake, at: self.at, last_item: self.outbox.next - 1 });
     }
 
-    /// Includes the conversation's last wake in this command's response too, unless the outbox has
-    /// already delivered it.
+    /// Repeats the conversation's last wake in this command's response, unless the outbox has
+    /// already delivered that wake.
     ///
     /// Suppose that a first message caused a wake, which is still in flight. A second message finds
-    /// no dormant members, and so causes no wake of its own. Without the repeat, it could be
-    /// acknowledged while the members' lists show neither message.
+    /// no dormant members, and so causes no wake of its own. Without the repeat, the second message
+    /// could be acknowledged while the members' lists show neither message.
     fn repeat_recent_wake(&mut self) {
         let recent = &mut self.cached.recent_wake;
         recent.take_if(|it| {

@@ -77,10 +77,12 @@ pub enum ShardEvent {
     GroupDeleted(ConversationId),
     /// A message was stored that may make the conversation's next expiry earlier.
     ///
-    /// The retention worker checks a conversation when its oldest message is due, and newer
-    /// messages normally expire later. That does not hold for this message: it is either the
-    /// conversation's only unexpired one, or the first one sent under the conversation's current
-    /// retention period.
+    /// The retention worker checks a conversation when its oldest message is due. Newer messages
+    /// normally expire later, so the worker need not hear of them. This event covers the two
+    /// exceptions:
+    ///
+    /// - The message is the conversation's only unexpired message.
+    /// - The message is the first one sent under the conversation's current retention period.
     FirstUnexpiredMessage(ConversationId),
     /// Messages have expired.
     Expired {
@@ -146,10 +148,11 @@ pub struct Audience {
 }
 
 impl Audience {
-    /// Takes a move of `user`'s delivered cursor or read cursor (how far they have received or read
-    /// the conversation) from seq `from` to seq `to`. Returns the part of that move that covers
-    /// messages sent after the user joined, because a member does not affect the delivery status of
-    /// earlier messages. If there is no such part, the two returned seqs are equal.
+    /// Restricts a cursor movement of `user` to the messages that were sent after the user joined.
+    /// A member does not affect the delivery status of earlier messages.
+    ///
+    /// The user's delivered or read cursor has moved from seq `from` to seq `to`. If the whole
+    /// movement lies before the join, the two returned seqs are equal.
     pub fn clamp_to_join(&self, user: &UserId, from: Seq, to: Seq) -> (Seq, Seq) {
         let joined_at = self.members.get(user).map_or(Seq(0), |member| member.joined_at);
         (from.max(joined_at), to.max(joined_at))
@@ -195,8 +198,9 @@ pub trait ShardListener: Send + Sync {
         let _ = (group, bytes);
     }
 
-    /// Receives the conversation changes that only one user can see: a change to that user's list
-    /// entry, or a hidden read. Called just before `on_applied` for the same `index`.
+    /// Receives the conversation changes that only one user can see: the user's list entry has
+    /// changed, or the user has read messages while hiding read receipts. Called just before
+    /// `on_applied` for the same `index`.
     fn on_private_changes(
         &self,
         group: GroupId,

@@ -29,8 +29,8 @@ use super::prefetch::{self, PrefetchResult};
 use super::targets::{RowSource, TargetCache};
 use super::{load, reports};
 
-/// A command that holds a batch of receipts counts as slow if it must load more conversations than
-/// this.
+/// The most conversations that a batch of receipts may have to load from the tables. If the batch
+/// needs more, its command counts as slow.
 const QUICK_LOADS_MAX: usize = 4;
 
 /// A cached conversation. A `state` of `None` caches the fact that it does not exist.
@@ -98,7 +98,7 @@ pub(super) struct CommandExecutor {
     pub(super) targets: TargetCache,
     pub(super) conversations: RowCache<ConversationId, CachedConversation>,
     pub(super) users: RowCache<UserId, CachedUser>,
-    /// The size of the caches of all shards on this node.
+    /// The total size of the caches, for all shards on this node together.
     cache_bytes: u64,
     pub(super) counters: OutboxCounters,
     pub(super) feed: FeedBounds,
@@ -255,8 +255,8 @@ impl CommandExecutor {
                 break;
             }
         }
-        // Never report this command as having had no effect. `is_no_op` reflects only the last
-        // message that was applied, and the earlier messages may have had an effect.
+        // `is_no_op` now describes only the last message that was applied, but the earlier messages
+        // may have had an effect. So never report the command as a whole as a no-op.
         pending.is_no_op = false;
         Ok(outcome)
     }
@@ -501,9 +501,9 @@ fn record_avatar(user: &UserId, command: &UserCommand, pending: &mut PendingBatc
         _ => None,
     };
     pending.uncached_rows.insert(proto::keys::avatar(user), image);
-    // An earlier image must be erased from the disk, like the text of a deleted message. Its size
-    // is unknown here, so count one byte: any amount above zero records that there is something to
-    // erase.
+    // The user's previous avatar must be erased from the disk, like the text of a deleted message.
+    // Its size is unknown here, so count one byte. Any amount above zero records that there is
+    // something to erase.
     pending.erased_bytes += 1;
 }
 
@@ -517,7 +517,8 @@ fn drop_adders(outbox: &mut [chat::OutboxOp]) {
     }
 }
 
-/// Writes the rows with which the cleanup worker finds a user and their former conversations.
+/// Writes the rows that the cleanup worker relies on. They tell the worker which users need a
+/// cleanup, and which of a user's conversations are not in the user's conversation list.
 fn record_cleanup(
     id: &UserId,
     user: &User,
@@ -525,9 +526,9 @@ fn record_cleanup(
     applied: &chat::UserApplyResult,
     pending: &mut PendingBatch,
 ) {
-    // The cleanup worker must also find the user's conversations that are not in their conversation
-    // list, so record those separately. This includes a conversation whose `AddToList` was refused,
-    // because the user is a member of it despite the refusal.
+    // The cleanup worker must find all of the user's conversations, including those that are not in
+    // the user's conversation list. So record such conversations in separate rows. One example is a
+    // conversation whose `AddToList` was refused: the user is a member of it all the same.
     if let UserCommand::AddToList { conversation, .. }
     | UserCommand::RecordParticipation { conversation }
     | UserCommand::RemoveFromList { conversation, .. } = command
@@ -592,8 +593,9 @@ fn is_first_unexpired(head: &chat::ConversationHead) -> bool {
         || open_span.is_some_and(|span| span.after.next() == head.last_seq)
 }
 
-/// Updates the cache if the command has changed the conversation's blocks. Also triggers a new
-/// check of who may watch the presence of the user who changed them.
+/// If the command has changed the conversation's blocks, updates the cached blocks. It also
+/// publishes `VisibilityChanged` for the user who changed them, which triggers a new check of who
+/// may watch that user's presence.
 fn record_blocks(
     cached: &mut CachedConversation,
     applied: &chat::ApplyResult,

@@ -158,8 +158,8 @@ impl ShardReader {
         Ok((!events.is_empty()).then_some(events))
     }
 
-    /// Returns up to `limit` rows that have events with a number above `after`, each with the
-    /// number of its last event.
+    /// Returns up to `limit` rows of the event feed, starting with the first row that has an event
+    /// numbered above `after`. Each row comes with the number of its last event.
     pub fn feed_rows(
         &self,
         group: GroupId,

@@ -86,7 +86,8 @@ impl<'a> SnapshotInstaller<'a> {
             if !self.owns(&key) {
                 if within(keys::slot_range(0, chat::SLOTS), &key) {
                     // Skip a row of a slot that this replica does not own, because another group on
-                    // this node may own it. See `can_commit`.
+                    // this node may own that slot. A snapshot from before a split has such rows;
+                    // see `can_commit`.
                     continue;
                 }
                 return Err(FatalError::new(format!(
@@ -105,9 +106,9 @@ impl<'a> SnapshotInstaller<'a> {
     /// Stages the key ranges of a partial snapshot.
     pub(super) fn stage_ranges(&self, ranges: Vec<KeyRange>) -> Result<(), FatalError> {
         let mut writer = BatchWriter::new(self.tables);
-        // Always stage one extra, empty key range. A snapshot is recognized as partial by having
-        // staged ranges, and `ranges` itself is empty if the snapshot does not differ from this
-        // replica's rows.
+        // Always stage one extra, empty key range. The presence of staged ranges is what marks a
+        // snapshot as partial. If the snapshot does not differ from this replica's rows, `ranges`
+        // is empty, and without the extra range it would be mistaken for a full snapshot.
         for KeyRange { start, end } in ranges.into_iter().chain([KeyRange::new("", "")]) {
             writer.put(self.staged_range_key(&start), end);
         }
@@ -169,8 +170,8 @@ impl<'a> SnapshotInstaller<'a> {
             let mut batch = Batch::new();
             batch.put(keys::installing(self.group), marker.clone());
             self.tables.write(batch)?;
-            // The commit point. After a crash, the marker is never on disk without all the staged
-            // rows.
+            // This flush is the commit point. If the marker is on disk after a crash, all the
+            // staged rows are on disk too.
             self.tables.flush()?;
         }
         self.roll_forward(marker, is_initial)?;
@@ -203,8 +204,9 @@ impl<'a> SnapshotInstaller<'a> {
         }
         if is_initial {
             // An initial installation (the first snapshot of an empty replica) writes its messages
-            // directly into the slots. The rows there thus came from this snapshot and are not old
-            // state, so remove the slots' key range from the ranges to replace.
+            // directly into the slots. So the rows in the slots came from this snapshot, and must
+            // not be replaced as if they were old state. Remove the slots' key range from the
+            // ranges to replace.
             owned.remove(0);
         }
         let replaced = match self.staged_ranges()? {

@@ -21,10 +21,10 @@ const _: () = assert!(ROWS_MAX > 16 * chat::limits::MEMBERS_MAX * chat::limits::
 
 /// The decoded rows of one conversation.
 pub(super) struct LoadedConversation {
-    /// Its state without its messages; `None` if it does not exist.
+    /// The conversation's state, without its messages. `None` if the conversation does not exist.
     pub(super) state: Option<Conversation>,
-    /// The blocks that its users have set on each other. They can exist even if the conversation
-    /// does not.
+    /// The blocks that the two users of a direct conversation have set on each other. A block can
+    /// exist even if the conversation does not.
     pub(super) blocks: Blocks,
     /// See [`Key::DormantMembers`].
     pub(super) dormant: Option<BTreeSet<UserHash>>,

@@ -25,7 +25,8 @@ const RANGES_MAX: usize = 1 << 16;
 #[derive(Clone, Debug)]
 pub struct NoOpRange {
     pub(super) index: u64,
-    /// Their positions in the entry, from 0. Each receipt counts as a command.
+    /// The positions of the commands within the log entry, counted from 0. Each receipt counts as
+    /// one command.
     pub(super) positions: Range<u32>,
 }
 
@@ -71,7 +72,8 @@ impl NoOps {
             .then(|| proto::encode_entry_with_level(entry.at_ms, entry.level, &kept)))
     }
 
-    /// Returns the positions of an entry's commands without effect, in ascending order.
+    /// Returns which commands of the log entry at `index` had no effect. The result has their
+    /// positions within the entry, in ascending order.
     fn positions(&self, group: GroupId, index: u64) -> Vec<u32> {
         let groups = self.0.lock();
         let Some(ranges) = groups.get(&group) else { return Vec::new() };

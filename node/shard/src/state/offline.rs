@@ -56,8 +56,10 @@ pub fn stored_groups(tables: &dyn Tables) -> Result<Vec<GroupId>, FatalError> {
     Ok(groups)
 }
 
-/// Durably deletes a replica's applied-state row and its snapshot installation marker. Without
-/// them, the replica no longer owns any of its other rows.
+/// Durably deletes a replica's applied-state row and its snapshot installation marker.
+///
+/// These two rows are what records that the replica exists on this node. Its other rows stay in the
+/// tables, but are then only leftovers that can be deleted.
 pub fn delete_applied_state(tables: &dyn Tables, group: GroupId) -> Result<(), FatalError> {
     let mut batch = Batch::new();
     batch.delete(keys::applied(group));
@@ -162,7 +164,7 @@ pub fn reconcile_lists(tables: &Arc<dyn Tables>) -> Result<(), StoreError> {
 /// may have lost its last entries.
 ///
 /// Instead of changing rows, this function returns the commands to append to the logs. `unapplied`
-/// are the commands that are in the logs but not yet applied to `tables`.
+/// must hold the commands that are already in the logs, but are not yet applied to `tables`.
 pub fn list_repairs(
     tables: &Arc<dyn Tables>,
     unapplied: impl IntoIterator<Item = proto::Command>,
@@ -194,9 +196,12 @@ pub fn list_repairs(
             _ => {}
         }
     }
-    // Wake the dormant list entries of the `changed` conversations, whose changes are not applied
-    // yet. Those changes cause wakes of their own, but the wakes may be gone: the conversation's
-    // log may record them as delivered, while the shard that received them has since lost them.
+    // The conversations in `changed` have changes that are not applied yet. Wake their dormant list
+    // entries.
+    //
+    // Applying those changes creates wakes too, but those wakes may never take effect. The
+    // conversation's log may record them as delivered, although the shard that received them has
+    // since lost them.
     for id in changed {
         if reader.dormant_members(id)?.is_none_or(|dormant| !dormant.is_empty()) {
             conversations.insert(id);
@@ -221,8 +226,10 @@ pub fn list_repairs(
     Ok(entries.into_iter().map(discard).chain(conversations.into_iter().map(activate)).collect())
 }
 
-/// Calls `visit` for each conversation that has a dormant list entry whose summary cannot be
-/// trusted.
+/// Calls `visit` for each conversation that has a dormant list entry that cannot be trusted.
+///
+/// A dormant entry relies on a stored summary of its conversation. It cannot be trusted if that
+/// summary is out of date, or if the conversation's next change would not wake the entry.
 fn for_each_outdated_conversation(
     reader: &ShardReader,
     mut visit: impl FnMut(ConversationId) -> Result<(), StoreError>,
@@ -339,10 +346,12 @@ pub fn apply_log(
 
 /// Durably makes the rows of `slots` the state of `group`, with `state` as its applied state.
 ///
-/// Unless `keeps_feed` is set, the event feed restarts at a number above any earlier event number.
-/// The reason is that a split-off shard's feed waits for its parent's feed to reach the point of
-/// the split. In a backup, the parent's feed may end before that point, and the split-off shard
-/// would then wait forever.
+/// Unless `keeps_feed` is set, the group's event feed is emptied and restarts at a number above any
+/// earlier event number.
+///
+/// The restart is needed for a shard that was split off another. The feed of such a shard waits
+/// until the parent's feed has reached the split. In a backup, the parent's feed may end before the
+/// split, so the wait would never end.
 pub fn restart_at(
     tables: &dyn Tables,
     group: GroupId,

@@ -6,24 +6,26 @@
 //!
 //! Outbox items are part of the shard's replicated state, so they outlive the task in this module.
 //! While this replica is the leader, the task proposes them to their users' shards, oldest first. A
-//! failed item is retried with exponential backoff while later items proceed, except that items for
-//! the same user and conversation stay in order. The task then proposes `OutboxDone` to its own
-//! shard for everything before the oldest unfinished item. Delivery is at least once: after a crash
-//! or a leader change, all items after the last `OutboxDone` are sent again. That is harmless,
-//! because they are idempotent.
+//! failed item is retried with exponential backoff while later items proceed. Only items for the
+//! same user and conversation stay in order.
+//!
+//! The task then proposes `OutboxDone` to its own shard for everything before the oldest unfinished
+//! item. Delivery is at least once: after a crash or a leader change, all items after the last
+//! `OutboxDone` are sent again. That is harmless, because they are idempotent.
 //!
 //! The node that starts a conversation also adds it to the lists directly
 //! (`shard::read::conversation_lists`), so users need not wait for this task.
 //!
 //! A partitioned leader may propose an item and never get the response. That proposal may still
-//! take effect, even after later items. Each proposal therefore carries a change number, read from
-//! the current rows. A removal that arrives late then does not affect a member who has been added
-//! again in the meantime.
+//! take effect, even after later items. For example, a member's removal could reach their list
+//! after the member has been added again. To prevent harm, each proposal carries a change number of
+//! the conversation, read from the current rows. A late removal then has an outdated number, and
+//! does not affect the new membership.
 //!
 //! One anomaly is accepted: if an addition arrives late, the user's list names a conversation that
 //! the user has left. The membership check in the conversation's own log still refuses access. The
-//! same anomaly can occur if a member is removed soon after `synod recover` has lost changes of the
-//! conversation, because the numbers of the lost changes are reused.
+//! same anomaly can occur if `synod recover` has lost changes of a conversation and a member is
+//! removed soon afterwards, because the numbers of the lost changes are reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -106,8 +108,10 @@ struct PendingItem {
     backoff: Duration,
 }
 
-/// The progress of delivery within one term. It is discarded on a leader change, because another
-/// leader may since have sent items again that this replica had already delivered.
+/// The progress of outbox delivery within one Raft term.
+///
+/// It is discarded when the leader changes. Another leader may resend items that this replica has
+/// already delivered, so the progress would no longer be reliable.
 #[derive(Default)]
 struct DeliveryProgress {
     /// All items up to this number have been read from the tables.
@@ -258,8 +262,9 @@ impl Outbox {
         }
     }
 
-    /// Returns the items to propose now, skipping any with the same user and conversation as an
-    /// earlier undelivered item.
+    /// Returns the items to propose now. Items for the same user and conversation must stay in
+    /// order, so an item is skipped while an earlier one for that user and conversation is
+    /// undelivered.
     fn next_items(
         &self,
         counters: OutboxCounters,
@@ -303,8 +308,8 @@ impl Outbox {
         let range = KeyRange::new(start, keys::outbox_range(self.group).end);
         let rows = self.tables.scan(range, Direction::Ascending, capacity)?;
         if rows.len() < capacity {
-            // There are no more rows. If some item numbers had no row, a split has moved those
-            // items to another group.
+            // There are no more rows, so every item up to the newest counts as read. Some item
+            // numbers may have had no row, because a split has moved those items to another group.
             progress.read_up_to = counters.next - 1;
         }
         for (key, value) in rows {
@@ -358,9 +363,10 @@ impl Outbox {
         Ok(proto::encode_user_command(user, &command))
     }
 
-    /// Returns two change numbers of the conversation: that of the change that added the user, and
-    /// that of the last change as of which the user was not a member. Each is 0 if there is no such
-    /// change.
+    /// Returns two change numbers of the conversation. Each is 0 if there is no such change.
+    ///
+    /// 1. The change that added the user.
+    /// 2. The last change after which the user was not a member.
     ///
     /// For a channel, the numbers are membership epochs instead. The first is an epoch at or after
     /// the user's join, and the second is an epoch before the join.
@@ -377,8 +383,8 @@ impl Outbox {
         if head.is_channel()
             && self.tables.get(&keys::channel_member(conversation, user))?.is_some()
         {
-            // The member row does not record the epoch in which the user joined. The current epoch
-            // is an upper bound.
+            // A channel's member row does not record the channel's membership epoch at the time
+            // when the user joined. Use the current epoch, which is an upper bound.
             let current = self.head(conversation)?.map_or(last, |head| head.invitation_epoch());
             return Ok((current, ChannelHead::FIRST_EPOCH));
         }

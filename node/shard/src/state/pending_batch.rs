@@ -57,8 +57,9 @@ pub(super) struct PendingBatch {
     pub(super) message_bytes: u64,
     /// Bytes of message content that this batch erases; at least 1 for each erased message.
     pub(super) erased_bytes: u64,
-    /// The bytes that the current command is charged for, apart from those that it reads. These are
-    /// the bytes that it writes, and those that the event feed will read because of it.
+    /// The number of bytes that the current command is charged for, not counting the bytes that it
+    /// reads itself. This covers the bytes that the command writes, and the bytes that the event
+    /// feed will read because of the command.
     pub(super) charged_bytes: usize,
     /// Whether the current command has changed no row. The log archive omits such commands, so if
     /// this is set wrongly, a restore loses the command.
@@ -79,7 +80,8 @@ pub(super) struct PendingBatch {
     /// The conversation changes that only one user can see: a change to that user's list entry, or
     /// a hidden read.
     pub(super) private_changes: BTreeSet<(ConversationId, UserHash)>,
-    /// The conversations in `conversations` that have had only private changes.
+    /// The conversations in `conversations` whose changes in this batch were all private, meaning
+    /// that only one user can see each of them.
     only_private: BTreeSet<ConversationId>,
     block_list_entries: BTreeSet<(UserId, UserId)>,
     /// New values for rows that are not cached, and that commands therefore read from the tables
@@ -196,10 +198,10 @@ impl PendingBatch {
         *self.conversations.entry(id).or_default() |= changed.head;
     }
 
-    /// Marks the derived rows of a large group as dirty if a command has affected them. These are
-    /// the group's receipt summary, and the member rows, which hold each member's progress.
+    /// Marks a large group's derived rows as dirty if a command has affected them.
     ///
-    /// `members_before` is the group's member count before the command.
+    /// The derived rows are the group's receipt summary and its member rows, which hold each
+    /// member's progress. `members_before` is the group's member count before the command.
     pub(super) fn record_receipts(
         &mut self,
         id: ConversationId,
@@ -422,7 +424,8 @@ impl PendingBatch {
         self.encoded.put(keys::outbox(to.group, to.number), item);
     }
 
-    /// Returns the conversations that this batch changed, other than by private changes.
+    /// Returns the conversations that this batch changed. A conversation is left out if all of its
+    /// changes were private, meaning that only one user can see each of them.
     pub(super) fn touched_conversations(&self) -> BTreeSet<ConversationId> {
         self.conversations.keys().filter(|id| !self.only_private.contains(id)).copied().collect()
     }

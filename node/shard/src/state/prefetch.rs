@@ -96,8 +96,8 @@ fn for_send(
     Ok(PrefetchResult { prefetched, dedup_key: Some(key), prior_seq })
 }
 
-/// Prefetches for a change of a message: the deduplication record of its change id. The message
-/// itself is left to [`targets`](super::targets).
+/// Prefetches what a change of a message needs: the deduplication record for its change id. The
+/// message that is changed is loaded separately, by [`targets`](super::targets).
 fn for_change(
     tables: &dyn Tables,
     pending: &PendingBatch,

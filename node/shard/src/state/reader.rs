@@ -66,9 +66,12 @@ impl ShardReader {
     /// Returns a view of a conversation: its head and receipts, and the membership and progress of
     /// `users`.
     ///
-    /// For a large group, whatever its size, this reads three rows plus two for each user. For a
-    /// channel, it takes a bounded scan plus one row for each user. For any other conversation, it
-    /// scans the whole state.
+    /// The cost depends on the kind of conversation:
+    ///
+    /// - For a large group, it reads three rows, plus two for each of `users`. This does not depend
+    ///   on the size of the group.
+    /// - For a channel, it makes a bounded scan, and reads one row for each of `users`.
+    /// - For any other conversation, it scans the whole state.
     pub fn view(
         &self,
         id: ConversationId,
@@ -430,7 +433,8 @@ impl ShardReader {
         Ok(entry.transpose()?.map(|entry| entry.group))
     }
 
-    /// Returns the other member, if `id` is a managed group whose only members are `user` and one other.
+    /// If `id` is a managed group with exactly two members, one of whom is `user`, returns the
+    /// other member.
     pub fn managed_peer(
         &self,
         id: ConversationId,
@@ -486,7 +490,8 @@ impl ShardReader {
         Ok(!self.first_rows(keys::device_range(user), 1)?.is_empty())
     }
 
-    /// Returns the first `limit` conversations after `after` that a user is or was in, ascending.
+    /// Returns the conversations that a user is a member of, or was one of earlier. The result has
+    /// the first `limit` ids after `after`, in ascending order.
     pub(crate) fn conversations_ever_joined(
         &self,
         user: &UserId,
@@ -498,8 +503,9 @@ impl ShardReader {
             let start = after.map_or(range.start, |after| keys::prefix_end(&key(user, after)));
             self.tables.scan(KeyRange::new(start, range.end), Direction::Ascending, limit)
         };
-        // Read the list before the former entries. An entry that is removed from the list between
-        // the two scans is then still found, as a former entry.
+        // Read the current list entries before the former entries. If an entry is removed from the
+        // list between the two scans, it is then still found. In the opposite order, both scans
+        // could miss it.
         let listed = scan(keys::list_entry_range(user), keys::list_entry)?;
         let former = scan(keys::former_list_entry_range(user), keys::former_list_entry)?;
         let listed = listed.iter().map(|(key, _)| keys::decode_list_entry(key));

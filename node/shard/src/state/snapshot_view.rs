@@ -1,9 +1,15 @@
 //! A lazy view of a shard's complete state, used to send a Raft snapshot.
 //!
-//! It yields, in key order, the rows of the shard's slots, the applied-state row with the outbox
-//! counters, the outbox and the feed. If the storage engine has no checkpoints, the views of these
-//! four ranges are opened one after another. They are still consistent with each other, because the
-//! state machine that opens them is their only writer, and writes nothing in between.
+//! The view yields the rows of four key ranges, in key order:
+//!
+//! 1. the rows of the shard's slots
+//! 2. the applied-state row, which includes the outbox counters
+//! 3. the outbox
+//! 4. the feed
+//!
+//! If the storage engine has no checkpoints, each range gets its own view, and these are opened one
+//! after another. They are still consistent with each other. The state machine that opens them is
+//! the only writer of these rows, and it writes nothing in between.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -259,8 +259,8 @@ impl ShardStateMachine {
             let bytes = pending.message_bytes as i64 - pending.erased_bytes as i64;
             self.listener.on_resized(self.group, bytes);
         }
-        // Report the applied index only after the events, so that a listener that has consumed all
-        // events posted so far is up to date with this index.
+        // Report the applied index only after the events. A listener that gets the index then knows
+        // that all events up to that index have already been posted.
         let index = self.applied.position.map_or(0, |position| position.index);
         if !pending.private_changes.is_empty() {
             self.listener.on_private_changes(self.group, index, &pending.private_changes);
@@ -334,9 +334,9 @@ impl StateMachine for ShardStateMachine {
     }
 
     fn may_block(&self) -> bool {
-        // A replica that has not applied anything yet may also block. If its initial snapshot
-        // installation is unfinished, the snapshot's rows must be moved to the staging range before
-        // the first entries are applied.
+        // Applying may also block if the replica has not applied anything yet. Such a replica may
+        // have an unfinished installation of its initial snapshot. The snapshot's rows must then be
+        // moved to the staging range before the first entries are applied.
         self.applied.position.is_none() || self.tables.would_block() || self.has_read_files
     }
 
@@ -355,8 +355,8 @@ impl StateMachine for ShardStateMachine {
         let mut unreadable = BTreeSet::new();
         let mut failed_before = None;
         loop {
-            // Before each attempt, let the tables replace any damaged blocks with the key ranges
-            // that were lost. Otherwise a command could fail on a damaged block, and be skipped,
+            // Before each attempt, let the tables work out which rows were really lost with any
+            // damaged blocks. Otherwise a command could fail on a damaged block, and be skipped,
             // although that block held no rows that matter.
             self.tables.lost_ranges()?;
             let mut run = ApplyRun::new(entries.clone());
@@ -368,9 +368,10 @@ impl StateMachine for ShardStateMachine {
             let Some(failed) = self.failed_command.take().filter(|_| error.is_damage()) else {
                 return Err(error);
             };
-            // Skip a command only when it fails twice in a row. The first failure may come from a
-            // block that has only just been found to be bad. Once the lost ranges are updated, the
-            // command may succeed.
+            // Skip a command only if it fails twice in a row. The first failure may come from a
+            // block that has only just been found to be damaged. Before the next attempt, the
+            // tables work out which rows were really lost. If the command needs none of them, that
+            // attempt succeeds.
             if failed_before.replace(failed) == Some(failed) {
                 tracing::warn!(group = %self.group, index = failed.0, %error, "refusing a command that needs a lost row");
                 unreadable.insert(failed);
@@ -424,9 +425,9 @@ impl StateMachine for ShardStateMachine {
         self.listener.on_state_replaced(slots.clone());
         let index = self.applied.position.map_or(0, |position| position.index);
         self.listener.on_started(self.group, slots.clone(), index);
-        // Record the new slots only now, after the listener has released the readers of the old
-        // slots. The order matters because, once the new slots are recorded, the rows of any old
-        // slots that the snapshot lacks may be deleted.
+        // Record the new slots only after the listener has released the readers of the old slots.
+        // The snapshot may lack some of the old slots, and their rows may be deleted as soon as the
+        // new slots are recorded.
         self.owners.hold(self.group, slots)?;
         Ok(())
     }

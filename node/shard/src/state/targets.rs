@@ -22,8 +22,9 @@ use super::cache::{CacheWeight, RowCache};
 use super::pending_batch::PendingBatch;
 use super::prefetch::{add_edited_fields, read_message, read_patch};
 
-/// The capacity of each of a shard's three caches, in rows of about 150 bytes. It exceeds the
-/// number of maximum-size messages that an account on the default quota can store.
+/// The capacity of each of a shard's three caches, in rows of about 150 bytes.
+///
+/// An account on the default quota cannot store this many messages of the maximum size.
 const CACHED_ROWS_MAX: usize = 8192;
 /// Only rows of at least this size are cached. Smaller ones are cheap to read again, and would
 /// evict the large ones.

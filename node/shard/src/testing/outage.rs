@@ -47,8 +47,8 @@ impl RouterBackend for LeaderlessSlot {
 }
 
 impl FakeCluster {
-    /// Returns the shards of this cluster as they appear during an `outage` of one shard, which
-    /// consists of only `slot`.
+    /// Returns the shards of this cluster as they appear while one shard has an `outage`. The
+    /// affected shard has only one slot, `slot`.
     pub fn shards_during(self: &Arc<Self>, outage: Outage, slot: u16) -> Shards {
         let mut local =
             vec![self.new_local_shard(1, 0..slot), self.new_local_shard(2, slot + 1..SLOTS)];

@@ -76,7 +76,7 @@ impl CleanupWorker {
         require_accepted(&propose_to_user(self.shards.router(), user, &finish).await?.outcome)
     }
 
-    /// Does the work in the conversations and uploads of `user`, which may be in any shard.
+    /// Cleans up the conversations and uploads of `user`. They may be in any shard.
     async fn clean_up_content(
         &self,
         user: &UserId,
@@ -235,8 +235,8 @@ impl CleanupWorker {
             ConversationKind::Group { .. } if participation.view.head.is_channel() => {
                 Command::Cleanup(CleanupCommand::LeaveChannel { user: user.clone() })
             }
-            // The members of a managed group may lack the permission to leave, so the removal is
-            // made in the group's name.
+            // The members of a managed group may lack the permission to leave. So the command names
+            // the group itself as the actor (`by`), instead of the user.
             ConversationKind::Group { group, .. } if participation.view.head.is_managed() => {
                 Command::RemoveMember { by: group.into(), member: user.clone() }
             }
@@ -264,8 +264,11 @@ impl CleanupWorker {
         Ok(())
     }
 
-    /// Removes the user's ended devices from conversation `id`. Of the candidates in `removals`, it
-    /// proposes only those whose device has had no session since `ended_up_to`.
+    /// Removes the user's ended devices from conversation `id`.
+    ///
+    /// `removals` lists the candidate devices, each with the command that removes it. A command is
+    /// proposed only if its device has no session now, and its last session did not end after
+    /// `ended_up_to`.
     async fn remove_ended_devices(
         &self,
         user: &UserId,

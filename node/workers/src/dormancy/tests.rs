@@ -146,7 +146,8 @@ async fn wake_that_was_lost_with_a_log_is_sent_again() {
         let (fake, id) = (&support.fake, support.first_conversation());
         let tables: Arc<dyn Tables> = fake.tables.clone();
         assert!(offline::list_repairs(&tables, []).expect("memory").is_empty());
-        // Roll the entry back to its state before the wake.
+        // Simulate a lost wake: write to the conversation, which wakes the dormant list entry, and
+        // then put the entry's old, dormant rows back.
         let dormant = support.first_entry();
         support.write_again();
         let mut batch = store::tables::Batch::new();

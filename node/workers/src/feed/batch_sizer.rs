@@ -24,7 +24,7 @@ const SMALL_EVENT_BYTES: usize = 8000;
 /// attempts take about a minute.
 const SMALL_EVENT_FAILURES: u32 = 8;
 
-/// What the failure of a request indicates about whether its body was too large.
+/// Classifies a failed request by whether the size of its body may have been the cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FailureKind {
     /// Status 413.

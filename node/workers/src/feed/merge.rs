@@ -44,8 +44,8 @@ impl Query for ReadEvents {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
-        // If the slot now belongs to another group, it was split off after the feed's bounds were
-        // read, and this query has reached the wrong shard.
+        // The slot may have been split off into another group after the feed's bounds were read.
+        // This query has then reached the wrong shard.
         if shard.group() != self.group {
             return Err(unavailable().into());
         }
@@ -82,8 +82,8 @@ impl ShardStream<'_> {
         self.is_unblocked && self.buffer.is_empty() && self.position < self.end
     }
 
-    /// Reads events into the buffer. The page has space for `limit` more events, so no more than
-    /// that are read.
+    /// Reads the shard's next events into the buffer. It reads at most `limit` events, which is the
+    /// space left in the page that is being built.
     async fn fill(&mut self, shards: &Shards, limit: usize) -> Result<(), Problem> {
         let slot = self.feed.slots.start;
         let group = self.feed.group;
@@ -126,8 +126,8 @@ pub(super) async fn next_events(
     let mut events = Vec::new();
     while events.len() < query.limit {
         for index in 0..streams.len() {
-            // A parent has a lower group id than its children, so the stream of this shard's parent
-            // is among the earlier ones.
+            // A shard that was split off another always has a higher group id than that parent. The
+            // streams are ordered by group id, so the parent's stream is in `earlier`.
             let (earlier, rest) = streams.split_at_mut(index);
             rest[0].is_unblocked =
                 rest[0].is_unblocked || has_passed_split(earlier, rest[0].feed, query);
@@ -159,9 +159,11 @@ fn has_passed_split(streams: &[ShardStream<'_>], child: &ShardFeed, query: &Page
     }
     match streams.iter().find(|stream| stream.feed.group == parent) {
         Some(stream) => stream.is_unblocked && stream.position >= split_after,
-        // The parent is missing from `feeds`, so use its position in the cursor. The parent may
-        // itself be waiting for its own parent's events. Require a position of at least 1, because
-        // an event served from the parent proves that this wait is over.
+        // The parent is missing from `feeds`, so use its position in the cursor.
+        //
+        // The position must be at least 1, even if `split_after` is 0. The parent may itself have
+        // been split off, and may still be waiting for the events of its own parent. Only an event
+        // that was served from the parent proves that this wait is over.
         None => query.after.position(parent) >= split_after.max(1),
     }
 }

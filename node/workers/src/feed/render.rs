@@ -31,11 +31,13 @@ use super::{FeedPage, PageQuery, unavailable};
 
 /// Messages per range read.
 const READ_AHEAD_MAX: u64 = 64;
-/// The limit on the bytes of messages that have been read ahead. As long as that many are buffered,
-/// further messages are read one by one.
+/// The most bytes of read-ahead messages to buffer. While the buffer is at this limit, messages are
+/// read one at a time.
 const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
-/// Rendering loads the receipts of the events' conversations. A batch or page ends once those
-/// receipts cover this many members in total, which limits its memory and work.
+/// Maximum number of members whose receipts are loaded for one batch or page.
+///
+/// To render an event, the receipts of its conversation's members are loaded. A batch or page ends
+/// once it has reached this total, which limits its memory and work.
 const LOADED_MEMBERS_MAX: usize = 100_000;
 /// Most events in one query.
 const BATCH_EVENTS_MAX: usize = 1024;
@@ -136,8 +138,8 @@ pub(super) fn without_content(event: &str) -> Option<String> {
     Some(event.to_string())
 }
 
-/// The events that have yet to be added to a page. There is one queue for each shard that holds
-/// some of their subjects.
+/// The events that have yet to be added to a page, with one queue per shard. An event is queued
+/// under the shard that holds the event's subject.
 #[derive(Default)]
 struct RenderQueues<'a> {
     by_shard: BTreeMap<Option<usize>, RenderQueue<'a>>,
@@ -190,8 +192,8 @@ impl RenderQueue<'_> {
     }
 }
 
-/// A query that renders a prefix of `events`: the first event, and the following ones as long as
-/// they are in the same shard and fit in the batch.
+/// A query that renders the first events of `events`. It always renders the first one, and
+/// continues as long as the events are in the same shard and fit in the batch.
 #[derive(Serialize, Deserialize)]
 pub(super) struct RenderEvents {
     events: Vec<FeedEvent>,
@@ -377,8 +379,10 @@ impl<'a> Renderer<'a> {
         Ok(statuses.status_of(message))
     }
 
-    /// Reads a message with its patch. If the event is that of a new message, also reads ahead: it
-    /// fetches the conversation's later new messages that the batch will need.
+    /// Reads a message with its patch.
+    ///
+    /// For a `MessageCreated` event, the batch may have more such events for the same conversation.
+    /// Their messages are then read in the same scan and kept in `read_ahead`.
     fn read_message(
         &mut self,
         id: CanonicalId,

@@ -97,8 +97,8 @@ async fn wait_until(mut applied: watch::Receiver<()>, condition: impl Fn() -> bo
             return;
         }
         if applied.changed().await.is_err() {
-            // The node is stopping. Wait forever here, because the shutdown itself ends the
-            // reader's wait.
+            // The node is stopping. This future can stay pending forever, because the shutdown also
+            // ends the wait of the feed's reader.
             pending::<()>().await;
         }
         sleep(CHECK_INTERVAL_MIN).await;

@@ -26,11 +26,11 @@ use super::{EventFeed, FeedCursor, FeedPage, PageQuery, render};
 
 /// How often to look for new webhooks and for a change of leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The shortest time between two saves of a webhook's progress to the Raft log, unless a request
-/// failed.
+/// The shortest time between two saves of a webhook's progress to the Raft log. This minimum does
+/// not apply after a failed request.
 ///
-/// After a leader change, the events since the last save are sent again, and they span about this
-/// much time.
+/// After a leader change, the new leader resumes from the last save. The webhook may therefore
+/// receive about this much time's worth of events a second time.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Most events in one request.
 const BATCH_EVENTS_MAX: usize = 1000;
@@ -194,10 +194,11 @@ impl Delivery<'_> {
                 return None;
             }
             Retry::Smaller => self.failures = 1,
-            // Send the event without its content immediately, with no backoff. The content may not
-            // be the problem at all: the endpoint may merely be down. If this request waited, the
-            // endpoint might recover meanwhile. It would then get the event without its content,
-            // although it could accept the whole event.
+            // Try the event without its content at once, with no backoff.
+            //
+            // The earlier attempts may have failed only because the endpoint was down. If this
+            // request waited, the endpoint might recover meanwhile. It would then get the event
+            // without its content, although it could accept the whole event.
             Retry::WithoutContent => {
                 if let Some(events) = render::without_content(&page.events)
                     && self.is_still_assigned()
@@ -248,8 +249,8 @@ impl Delivery<'_> {
         Err((FailureKind::of(&result), retry_after))
     }
 
-    /// Replicates the progress if it has changed. Unless `at_once` is set, it does nothing if the
-    /// progress was saved recently.
+    /// Saves the webhook's delivery progress through the Raft log, if it has changed. Attempts to
+    /// save are at least `SAVE_INTERVAL` apart, unless `at_once` is set.
     async fn save(&mut self, at_once: bool) {
         let (saved, tried_at) = &mut self.saved;
         if *saved == self.webhook.progress || !at_once && tried_at.elapsed() < SAVE_INTERVAL {

@@ -42,8 +42,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 const TICK_INTERVAL: Duration = Duration::from_secs(5);
 /// Slots that are searched for rows without yielding.
 const SLOTS_PER_STEP: u16 = 64;
-/// A claim that is younger than this is never released, because its registration may still be in
-/// flight.
+/// The minimum age of a claim that may be released. With a younger claim, the push registration
+/// that made the claim may still be in flight.
 const CLAIM_AGE_MIN_MS: u64 = 3_600_000;
 
 /// Returns the normalised address of `target`, which is the same however the target is spelled.
@@ -156,8 +156,9 @@ impl PushAddresses {
                 self.evict(address, rival).await?;
             }
             if self.replace_claim(address, holder, Some(candidate.clone())).await? {
-                // Remove the registrations of `rival` once more. The request that made the rival's
-                // claim may have committed its registration after the first `evict` above.
+                // Remove the registrations of `rival` a second time. The rival's own request may
+                // still have been running, and may have committed its registration after the first
+                // `evict` above.
                 if let Some(rival) = &rival {
                     self.evict(address, rival).await?;
                 }
@@ -168,8 +169,8 @@ impl PushAddresses {
         Err(Problem::new(ProblemCode::Unavailable, detail))
     }
 
-    /// Removes the registrations of `address` that belong to the user of the claim `former`, unless
-    /// that user has claimed the address again since.
+    /// Removes the registrations of `address` that belong to its former holder, the user in the
+    /// claim `former`. They are kept if that user has claimed the address again since.
     async fn evict(&self, address: PushAddress, former: &PushClaim) -> Result<(), Problem> {
         self.read_barrier(former.user.slot()).await?;
         let user = &former.user;
@@ -217,7 +218,8 @@ impl PushAddresses {
         self.shards.push_claim(address).await
     }
 
-    /// Returns `false` if the stored claim is not `expected`.
+    /// Replaces the stored claim on `address` with `claim`. Returns `false` if the stored claim is
+    /// not `expected`.
     async fn replace_claim(
         &self,
         address: PushAddress,
@@ -259,7 +261,7 @@ impl PushAddresses {
         }
     }
 
-    /// Sweeps the slots from `next` on, and advances it.
+    /// Sweeps the shard's slots, starting at slot `next`. Advances `next` as the sweep progresses.
     async fn sweep_shard(&self, shard: &LocalShard, next: &mut u16) -> Result<(), QueryError> {
         self.read_barrier(shard.slots().start).await?;
         while *next < shard.slots().end {

@@ -28,11 +28,12 @@ use tokio::time::{Instant, sleep};
 
 /// The members that one query reads.
 pub(super) const PAGE_MEMBERS: usize = 256;
-/// The pause after each page, which limits a walk to about 5,000 members a second.
+/// The pause after each page of members. It limits a walk through a channel's members to about
+/// 5,000 members a second.
 const PAGE_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of running walks. They take turns, so a large channel does not hold up small ones.
 const WALKS_MAX: usize = 128;
-/// Maximum number of waiting walks, and of waiting checks.
+/// Maximum length of the queue of waiting walks. The queue of waiting checks has the same limit.
 const WAITING_MAX: usize = 100_000;
 
 /// One user in one channel.
@@ -101,8 +102,11 @@ impl<K: Ord + Clone> DelayQueue<K> {
     }
 }
 
-/// The walks and checks of one node. Both start after the push grace period, in which a member
-/// can still read the post without being notified.
+/// The pending and running walks (over all members of a channel) and checks (of one member) on this
+/// node.
+///
+/// Each starts only after the push grace period. A member who reads the post within that period is
+/// not notified.
 pub(super) struct ChannelQueue {
     checks: DelayQueue<MemberCheck>,
     waiting: DelayQueue<ConversationId>,
@@ -125,13 +129,14 @@ impl ChannelQueue {
         }
     }
 
-    /// Requests a walk that starts after this call. Returns `false` if too many are waiting.
+    /// Requests a walk over the members of `channel`. The walk starts after this call. Returns
+    /// `false` if too many walks are already waiting.
     pub(super) fn request_walk(&mut self, channel: ConversationId) -> bool {
         self.waiting.try_push(channel)
     }
 
-    /// Returns whether a walk of `channel` is waiting to start. Unlike a walk that is already
-    /// running, such a walk will still reach every member.
+    /// Returns whether a walk over the members of `channel` is waiting to start. A waiting walk
+    /// will still reach every member, whereas a running walk may already have passed some of them.
     pub(super) fn has_waiting_walk(&self, channel: ConversationId) -> bool {
         self.waiting.keys.contains(&channel)
     }
@@ -170,7 +175,8 @@ impl ChannelQueue {
         }
     }
 
-    /// Waits for the next member that a walk has found. Cancel safe.
+    /// Waits until a walk (a scan of a channel's members) finds the next member who has not read
+    /// the last post. Cancel safe.
     pub(super) async fn next_walked_member(&mut self) -> Option<MemberCheck> {
         self.member_rx.recv().await
     }
@@ -180,7 +186,8 @@ impl ChannelQueue {
     }
 }
 
-/// Sends each member of `channel` who is behind to `members`.
+/// Pages through the members of `channel`, and puts each member who is behind into the queue
+/// `members`.
 async fn walk(
     shards: Shards,
     channel: ConversationId,

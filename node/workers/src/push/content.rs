@@ -34,7 +34,8 @@ pub(super) struct PushContent {
     pub(super) unread: u64,
     /// What the phone shows for the conversation after this push.
     pub(super) alert: Option<PushAlert>,
-    /// The message of `alert`, if `push_content` is on.
+    /// A preview of the message that `alert` shows. It is set only if the setting `push_content` is
+    /// on.
     pub(super) message: Option<MessagePreview>,
     /// The user's unread messages in all conversations. Each conversation's notification level
     /// determines which of its messages count.

@@ -18,8 +18,8 @@ pub const LISTED_MAX: usize = 1000;
 /// reaches this value, it stops at the end of the current slot.
 const QUERY_READS_MAX: usize = 1024;
 
-/// The id of a dead letter in the cluster API. The type is also a query, which finds the letter's
-/// recipient.
+/// The id of a dead letter (an abandoned push notification) in the cluster API. The id can also be
+/// run as a query, which finds the notification's recipient.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetterId {
     /// The recipient's slot, which narrows the lookup.

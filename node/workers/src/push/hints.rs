@@ -19,8 +19,8 @@ use shard::work_queue::DirtySet;
 use super::channels::NewPosts;
 use super::watches::Watches;
 
-/// The most conversations with new messages that are recorded until the pusher next collects the
-/// hints. The same limit applies to mentions in channels.
+/// The maximum number of conversations whose new messages are recorded between two collections of
+/// the hints by the pusher. The same limit applies to mentions in channels.
 const ENTRIES_MAX: usize = 1 << 16;
 
 /// The users to whom the new messages of one conversation were sent.

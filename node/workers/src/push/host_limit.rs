@@ -24,7 +24,8 @@ pub(super) struct HostLimiter(Mutex<HashMap<String, HostState>>);
 
 struct HostState {
     in_flight: usize,
-    /// The latest retry time given to a refused caller.
+    /// The latest of the retry times that have been handed out to callers who were refused a
+    /// permit.
     last_retry_at: Instant,
 }
 

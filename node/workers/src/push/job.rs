@@ -31,8 +31,9 @@ use super::pusher::JobContext;
 use super::schedule::{NextRun, RetryState, UserRetries};
 use super::sender::{PushDelivery, PushResult};
 
-/// A job starts no further request after this long, so that slow servers cannot make it occupy one
-/// of the limited places for running jobs. Requests in flight have their own timeout.
+/// After a job has run for this long, it starts no further request. Only a limited number of jobs
+/// can run at once, and slow servers must not keep one of them running indefinitely. Requests that
+/// are already in flight have their own timeout.
 pub(super) const JOB_DURATION_MAX: Duration = Duration::from_secs(10);
 /// Delay before an online user with pending messages is checked again. By then, the user's devices
 /// will probably have acknowledged the messages.
@@ -44,9 +45,11 @@ const READ_FAILURE_DELAY: Duration = Duration::from_secs(2);
 /// An edit count for [`PushAlert::edits`] that no real message has. An alert with this count never
 /// matches its message, so it always looks out of date and is corrected.
 const UNKNOWN_EDITS: u64 = u64::MAX;
-/// Attempts to propose a command before it is left to the next job.
+/// How often a job tries to propose a command. If all attempts fail, the command is left to the
+/// next job.
 const PROPOSE_ATTEMPTS_MAX: usize = 4;
-/// Delay between those attempts. Together they span about one failover.
+/// The delay between two attempts to propose a command. All `PROPOSE_ATTEMPTS_MAX` attempts
+/// together span about one failover.
 const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// The result of a [`PushJob`].
@@ -167,8 +170,12 @@ impl PushJob {
         Ok((retries, next))
     }
 
-    /// Commits notifications for the pending messages, or removes a registration whose device has
-    /// been offline so long that its session has lapsed. Returns whether all commands were applied.
+    /// Proposes one command for each registration in `batches`. Returns whether all of them were
+    /// applied.
+    ///
+    /// The command normally records notifications for the pending messages. But if the
+    /// registration's device has been offline for so long that its session has lapsed, the command
+    /// removes the registration instead.
     async fn commit_notifications(
         &self,
         batches: Vec<PendingBatch>,
@@ -200,8 +207,11 @@ impl PushJob {
         Ok(idle_time > cluster.settings().session_idle_timeout())
     }
 
-    /// Sends a registration's outstanding notifications in order. Stops at the first that must be
-    /// retried, at `deadline`, or when the host is at its request limit.
+    /// Sends a registration's outstanding notifications in order. It stops early in these cases:
+    /// - A notification must be retried later.
+    /// - `deadline` has passed.
+    /// - The push host is at its request limit.
+    /// - This node is no longer the leader.
     async fn deliver(
         &self,
         recipient: &Recipient,
@@ -438,7 +448,7 @@ impl PushJob {
 struct DeliveryProgress {
     recorded: u64,
     accepted: u64,
-    /// What the phone shows according to the log.
+    /// The alerts and badge that the phone shows, as last recorded in the push registration.
     recorded_display: PushDisplay,
     display: PushDisplay,
 }

@@ -137,7 +137,7 @@ fn code_block(lines: &[&str]) -> Option<(String, usize)> {
 /// A run of `*`, `_` or `~` that may start emphasis.
 struct Opener {
     marker: char,
-    /// How many of its markers are not closed yet.
+    /// How many of the markers in this run are not closed yet.
     count: usize,
     /// The index of its span.
     span: usize,
@@ -170,8 +170,11 @@ impl LineParser {
         self.spans
     }
 
-    /// Handles the run of `marker` that `rest` starts with, which may open or close emphasis. Like
-    /// the other parsing rules, it returns the span to show and how many bytes it has read.
+    /// Handles the repeated `marker` characters (such as `**`) at the start of `rest`, which may
+    /// open or close emphasis.
+    ///
+    /// Like the other parsing rules, this returns the span to show and the number of bytes that it
+    /// has read.
     fn emphasis(&mut self, before: &str, rest: &str, marker: char) -> (Span, usize) {
         let after = rest.trim_start_matches(marker);
         let len = rest.len() - after.len();
@@ -275,7 +278,8 @@ fn link(text: &str, url: &str) -> Span {
     })
 }
 
-/// Returns the URL that `text` starts with, without the sentence's punctuation and brackets.
+/// Returns the URL that `text` starts with. Trailing punctuation and unmatched closing brackets are
+/// left out, because they belong to the surrounding sentence.
 fn leading_url(text: &str) -> Option<&str> {
     if !starts_with_url(text) {
         return None;

@@ -27,16 +27,17 @@ const QUERY_ROWS_MAX: usize = 256;
 
 /// A user, with the settings that decide which messages notify them.
 ///
-/// It is also a [`KeyRead`]. Given an alert that the user's phone shows, that read returns what the
-/// alert should show now.
+/// This type also implements [`KeyRead`]. The read takes an alert that the user's phone shows, and
+/// returns what that alert should show now.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Recipient {
     user: UserId,
-    /// The user, and those whom they have blocked.
+    /// The senders whose messages never notify the user: the user themselves, and everyone whom the
+    /// user has blocked.
     ignored_senders: BTreeSet<UserHash>,
     /// The cluster setting `push_content`.
     pub(super) with_content: bool,
-    /// Those of the queried conversations in which only mentions notify the user.
+    /// The queried conversations in which the user is notified only of mentions.
     #[serde(default)]
     mentions_only: BTreeSet<ConversationId>,
 }
@@ -57,7 +58,8 @@ impl Recipient {
         })
     }
 
-    /// Returns the recipient for a query about `conversations`, with their notification levels.
+    /// Returns a copy of this recipient for a query about `conversations`. The copy records in
+    /// which of those conversations only mentions notify the user.
     pub(super) async fn in_conversations(
         &self,
         shards: &Shards,
@@ -148,8 +150,8 @@ impl PendingBatch {
     }
 }
 
-/// How far a registration has been notified of one conversation. It identifies the messages that
-/// need no further notification.
+/// How far a push registration has been notified of the messages in one conversation. The mark
+/// identifies the messages that need no further notification.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct PushMark {
     notified: Seq,
@@ -157,8 +159,11 @@ struct PushMark {
 }
 
 impl PushMark {
-    /// Returns the mark of the registration `push` in conversation `id`. `list_marks` has the marks
-    /// that are stored in the user's list entries, which apply to all registrations.
+    /// Returns the mark of the registration `push` in conversation `id`: the seq up to which it
+    /// needs no notification.
+    ///
+    /// This is the higher of the registration's own mark and the one in `list_marks`. Those marks
+    /// are stored in the user's list entries, and apply to all of the user's registrations.
     fn new(
         push: &PushRegistration,
         id: ConversationId,
@@ -174,16 +179,18 @@ impl PushMark {
     }
 }
 
-/// Finds one user's pending messages, for the registrations without outstanding notifications.
+/// Finds one user's pending messages. It covers only the push registrations that have no
+/// outstanding notifications.
 ///
-/// It reads the local shards first, stopping as soon as its caller has enough, and then the remote
-/// shards concurrently. It reads each conversation once, however many registrations there are.
+/// The scan reads the shards on this node first, and stops as soon as the caller has enough
+/// messages. If more are needed, it reads the remote shards concurrently. Each conversation is read
+/// only once, however many registrations there are.
 pub(super) struct PendingScan<'a> {
     shards: &'a Shards,
     recipient: &'a Recipient,
     devices: Vec<DeviceId>,
-    /// Whether the scan is limited to one channel. If it is not, the scan adds no channel posts to
-    /// the batches.
+    /// Whether the scan is limited to one channel. Only such a scan adds channel posts to
+    /// `batches`.
     is_of_channel: bool,
     /// The unmuted conversations that the scan has not read yet, in one list per shard. None of the
     /// lists is empty.
@@ -197,7 +204,8 @@ pub(super) struct PendingScan<'a> {
     rows: usize,
     /// Whether a shard could not be read. The scan goes on with the others.
     pub(super) has_skipped_shard: bool,
-    /// The channels read so far whose pending posts were left out of the batches.
+    /// The channels that the scan has read so far and found to have pending posts. Those posts were
+    /// left out of the batches.
     pub(super) skipped_channels: Vec<ConversationId>,
 }
 
@@ -272,8 +280,10 @@ impl<'a> PendingScan<'a> {
         self.recency = Recency::Linearizable;
     }
 
-    /// Reads on, and returns the non-empty batches of notifications (one batch per registration).
-    /// Stops reading once all batches are full; the other pending messages are left for a later
+    /// Continues reading the user's conversations, and returns the non-empty batches of
+    /// notifications (one batch per registration).
+    ///
+    /// Reading stops once all batches are full. Any remaining pending messages are left for a later
     /// scan.
     pub(super) async fn take_batches(&mut self) -> Vec<PendingBatch> {
         while !self.remaining.is_empty() {
@@ -391,7 +401,8 @@ pub(super) struct PendingMessages {
     conversations_read: usize,
     rows: usize,
     found: Vec<(ConversationId, Seq, Timestamp)>,
-    /// The channels with a pending post that is not in `found`.
+    /// The channels that have a pending post, but were left out of `found` because the query did
+    /// not ask for posts.
     skipped_channels: Vec<ConversationId>,
 }
 
@@ -484,8 +495,10 @@ impl FindPending {
     }
 }
 
-/// Reads what a notification of the messages up to `seq` should say now. It ignores later messages,
-/// which may still be deleted before their own notification is sent.
+/// Reads what the notification for the messages up to `seq` should say now.
+///
+/// Later messages are ignored, because they may still be deleted before their own notification is
+/// sent.
 #[derive(Serialize, Deserialize)]
 pub(super) struct CheckNotification {
     pub(super) recipient: Recipient,
@@ -500,7 +513,7 @@ pub(super) struct NotificationState {
     pub(super) unread: u64,
     /// The message that the alert should show, or `None` if there is no longer any.
     pub(super) alert: Option<PushAlert>,
-    /// Whether that message has yet to reach a device in the foreground.
+    /// Whether the message in `alert` has not yet reached any device that is in the foreground.
     pub(super) is_pending: bool,
     /// Its content, if `push_content` is on.
     pub(super) message: Option<MessageSummary>,

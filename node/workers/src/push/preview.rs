@@ -15,8 +15,8 @@ use unicode_segmentation::UnicodeSegmentation as _;
 
 use super::markup::{self, Span};
 
-/// The most characters of a preview. Together with two names of 256 bytes, it fits in the 4 KiB
-/// that every push service accepts.
+/// The maximum number of characters in a preview. A preview of this length and two names of 256
+/// bytes together fit in the 4 KiB that every push service accepts.
 const PREVIEW_CHARS_MAX: usize = 140;
 
 /// The kind of message that a preview describes, so that an app can describe it in its own words
@@ -50,7 +50,7 @@ pub(super) struct MessagePreview {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) group_name: Option<String>,
     pub(super) message_kind: MessageKind,
-    /// `None` if the message is encrypted or has only custom data.
+    /// The text to show as the preview. `None` if the message is encrypted or has only custom data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) preview: Option<String>,
 }

@@ -34,7 +34,8 @@ use super::services::PushServices;
 use super::vapid::VapidKeySource;
 use super::watches::{Invalidations, Watches};
 
-/// Maximum number of concurrent jobs for due timers. A job mostly waits for external servers.
+/// Maximum number of concurrent jobs that are started because a timer is due. A job spends most of
+/// its time waiting for external servers.
 pub(super) const JOBS_MAX: usize = 512;
 /// Maximum number of concurrent jobs for users that a scan found.
 ///
@@ -44,8 +45,9 @@ const SCAN_JOBS_MAX: usize = JOBS_MAX / 2;
 /// Maximum number of concurrent jobs for channels. It is below the per-host request limit, so that
 /// other notifications can still be sent to the same host.
 const CHANNEL_JOBS_MAX: usize = 96;
-/// A walk over a channel's members starts no job while this many channel jobs are running. The
-/// remaining places for channel jobs are kept for mentions.
+/// While this many channel jobs are running, a walk (a pass over a channel's members after a post)
+/// starts no further job. The rest of `CHANNEL_JOBS_MAX` is reserved for members who were
+/// mentioned.
 const WALK_JOBS_MAX: usize = 64;
 /// If a channel walk or a member check does not fit into its queue, a slot scan is requested
 /// instead. The scan is delayed by this long, so that the queue can drain.
@@ -112,7 +114,7 @@ pub struct Pusher {
     /// The slots in which the pusher has seen a user with a push registration. Any other slot
     /// either has no such user, or has yet to be scanned.
     registered_slots: BTreeSet<u16>,
-    /// The unchecked users of the slot that is being scanned.
+    /// The users of the slot that is being scanned who have not been checked yet.
     scanned: Vec<UserId>,
     /// The users who need a job because their phone shows an alert for a message that has since
     /// changed.
@@ -124,7 +126,8 @@ pub struct Pusher {
     scan_jobs: JoinSet<JobResult>,
     channels: ChannelQueue,
     channel_jobs: JoinSet<JobResult>,
-    /// The users with a running job, each with the job that must run as soon as that one has ended.
+    /// The users who have a running job. The value says which job, if any, must run as soon as the
+    /// running one has ended.
     running: HashMap<UserId, DeferredJob>,
     /// For users with a running job, the channels whose check has become due meanwhile.
     deferred_channels: HashMap<UserId, BTreeSet<ConversationId>>,
@@ -138,7 +141,8 @@ enum DeferredJob {
     None,
     /// A job that starts a grace period if it finds pending messages.
     BeforeGracePeriod,
-    /// A job that may push pending messages at once.
+    /// A job that runs after the grace period has elapsed, and so may push pending messages at
+    /// once.
     AfterGracePeriod,
 }
 
@@ -231,8 +235,8 @@ impl Pusher {
         }
     }
 
-    /// Refreshes which slots this node leads, and starts the grace period of every hinted user.
-    /// Reads no rows.
+    /// Refreshes which slots this node leads, and starts the grace period of every user for whom a
+    /// hint has arrived. Reads no rows.
     async fn tick(&mut self) {
         self.leader_slots = self.cluster.leader_slots();
         self.start_due_jobs();
@@ -295,8 +299,9 @@ impl Pusher {
         }
     }
 
-    /// Returns whether this node still leads the shard of a watched user. If it does not, it stops
-    /// watching the user. A scan finds them again if this node becomes the leader.
+    /// Returns whether this node still leads the shard of `user`, who is being watched. If not,
+    /// this stops watching the user. Should this node become the leader again, a scan finds the
+    /// user.
     fn keep_watching(&mut self, user: &UserId) -> bool {
         let is_led = self.check_here_or_defer(user.slot());
         if !is_led {
@@ -352,11 +357,11 @@ impl Pusher {
         }
     }
 
-    /// Returns whether this node must check users in `slot`: it leads the slot, and a user there
-    /// may have a push registration.
+    /// Returns whether this node must check users in `slot`. It must if it leads the slot, and some
+    /// user in the slot may have a push registration.
     ///
-    /// If there may be such a user but another node leads the slot, this requests a scan of the
-    /// slot, in case this node becomes its leader.
+    /// If such a user may exist but another node leads the slot, this requests a scan of the slot,
+    /// in case this node becomes its leader.
     fn check_here_or_defer(&mut self, slot: u16) -> bool {
         let is_registered = self.registered_slots.contains(&slot);
         let is_led = self.leader_slots.contains(slot);
@@ -416,7 +421,8 @@ impl Pusher {
         self.retries.insert(user, retries);
     }
 
-    /// Returns the job for `timer`, or defers it if the user has one running.
+    /// Returns the job for the user of `timer`. If a job for that user is already running, this
+    /// defers the new job and returns `None`.
     fn prepare_job(&mut self, Timer { user, grace_elapsed }: Timer) -> Option<PushJob> {
         if let Some(deferred) = self.running.get_mut(&user) {
             let job = if grace_elapsed {
@@ -470,7 +476,8 @@ impl Pusher {
         }
     }
 
-    /// Starts a job for the next user that the scan has found, reading at most one slot for it.
+    /// Starts a job for the next user that the scan has found. If no such user is left, it first
+    /// scans one more slot.
     fn scan_step(&mut self) {
         if self.scanned.is_empty() {
             let shards = &self.context.shards;

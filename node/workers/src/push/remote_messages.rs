@@ -53,7 +53,8 @@ const BARRIER_INTERVAL: Duration = Duration::from_secs(10);
 const FEED_ROWS_MAX: usize = 1024;
 /// A poll ends once it has read this many members and mentions, which also bounds the response.
 const MEMBERS_READ_MAX: usize = 8192;
-/// Most new messages of a conversation that are read to find out whether one user sent them all.
+/// The maximum number of a conversation's new messages that are read to find out whether they all
+/// have the same sender.
 const SENDERS_READ_MAX: usize = 16;
 
 /// How far the polls have got in one remote shard's event feed.
@@ -75,7 +76,7 @@ struct Position {
 /// What the pusher must check after a poll.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct RemoteHints {
-    /// Users who have not received a new message.
+    /// The users for whom there is a new message that they have not received yet.
     pub(super) users: BTreeSet<UserId>,
     pub(super) posts: NewPosts,
     pub(super) invalidations: Invalidations,
@@ -160,7 +161,8 @@ impl Query for FindRecipients {
 }
 
 impl FindRecipients {
-    /// Runs the query, and adds the invalidations among this node's recent `events`.
+    /// Runs the query. If the caller wants invalidations (events that may make an alert out of
+    /// date), also adds those that are among this node's recent `events`.
     pub(super) fn run_with_events(
         &self,
         shard: &LocalShard,
@@ -185,8 +187,8 @@ impl FindRecipients {
         self.user_slots.iter().any(|slots| slots.contains(&slot))
     }
 
-    /// Adds the members who may need a notification of `first` or of a later message in its
-    /// conversation. Returns how many members it has read.
+    /// Adds to `users` the members of the conversation who may need a notification, either for the
+    /// message `first` or for a later one. Returns the number of members that were read.
     fn add_recipients(
         &self,
         replica: &ShardReader,
@@ -251,9 +253,9 @@ impl RemoteMessages {
 
     /// Starts the polls that are due, for the users in `user_slots`.
     ///
-    /// Returns whether a remote shard has become local. A message that was stored during that
-    /// switch may have been reported neither by a poll nor by a local event, so any user may then
-    /// have an unnoticed message.
+    /// Returns whether a remote shard has become local. If so, a message that was stored during the
+    /// switch may have been missed both by the polls and by the local events. Any user may then
+    /// have a message that the pusher has not noticed.
     pub(super) fn tick(&mut self, user_slots: &[Range<u16>]) -> bool {
         if Instant::now() < self.next_poll_at {
             return false;

@@ -23,15 +23,18 @@ pub(super) type UserRetries = BTreeMap<PushId, RetryState>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NextRun {
     pub(super) at: Instant,
-    /// Whether the grace period is over at that time, so that pending messages may be pushed.
+    /// Whether the grace period is over at the time `at`. A message is pushed only after it has
+    /// stayed undelivered for the grace period.
     pub(super) grace_elapsed: bool,
 }
 
-/// One of a user's two independent timers. One timer is for the end of the grace period. The other
-/// is for the next job that runs for any other reason, such as a retry.
+/// One of the two independent timers that the push worker keeps for a user.
 ///
-/// With a single timer, jobs that run more often than the grace period would keep restarting that
-/// period, and it would never end.
+/// The timer with `grace_elapsed` set fires at the end of the grace period. The other timer starts
+/// the next job that runs for any other reason, such as a retry.
+///
+/// A single timer would not work. If jobs ran more often than the grace period, each of them would
+/// restart that period, and it would never end.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Timer {
     pub(super) user: UserId,

@@ -66,7 +66,8 @@ impl PushSender {
         self.attempt(delivery.push, target, self.build_request(target, content, payload)).await
     }
 
-    /// Makes one attempt to correct what a phone shows.
+    /// Makes one attempt to send a correction, which is a silent push that updates the
+    /// notifications that a phone already shows.
     pub(super) async fn send_correction(
         &self,
         push: PushId,
@@ -150,7 +151,8 @@ impl PushSender {
     }
 }
 
-/// Classifies a response. A 404 does not end a webhook's registration, because it may be temporary.
+/// Classifies the response to a push request. For a webhook, a 404 may be temporary, so it counts
+/// as a failure and does not end the registration.
 fn classify_response(target: &PushTarget, response: Result<Response, Error>) -> PushResult {
     let is_gone = |response: &Response| match target {
         PushTarget::Webhook { .. } => response.status == 410,

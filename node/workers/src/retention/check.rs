@@ -108,8 +108,8 @@ impl RetentionChecker {
             for span in head.retention_spans {
                 let (due, succeeded) =
                     self.expire_span(shard, id, span, head.last_seq, now).await?;
-                // If this span had expired messages, end the check after that one batch of
-                // deletions, so that other conversations get their turn.
+                // If this span had expired messages, `expire_span` has just tried to delete one
+                // batch of them. End the check here, so that other conversations get their turn.
                 if due.is_some_and(|due| due <= now) {
                     let next = if succeeded { Some(now) } else { retry_at };
                     return Ok(CheckResult { next, overdue_since: overdue_since.or(due) });
@@ -182,8 +182,8 @@ impl RetentionChecker {
         Ok((due, self.propose(id, &Command::MarkExpired { up_to }, 1).await))
     }
 
-    /// Proposes an idempotent command that erases up to `messages` messages, and returns whether it
-    /// has taken effect.
+    /// Proposes `command`, and returns whether it has taken effect. The command must be idempotent.
+    /// `messages` is the maximum number of messages that it erases.
     async fn propose(&self, id: ConversationId, command: &Command, messages: u32) -> bool {
         let _permits = self.in_flight.acquire_many(messages).await;
         let command = proto::encode_conversation_command(id, command);

@@ -32,7 +32,7 @@ const LAG_WINDOW: Duration = Duration::from_secs(3);
 
 /// The per-node task that erases expired messages.
 pub struct RetentionWorker {
-    /// The queue of work that shard events fill.
+    /// The conversations that the worker has yet to check. Shard events add to this set.
     pub hints: RetentionHints,
     /// Expires the messages of one conversation.
     pub checker: RetentionChecker,
@@ -149,10 +149,12 @@ impl RetentionWorker {
         }
     }
 
-    /// Reads the clock, the settings, the leadership and the hints. Reads no rows.
+    /// Updates `schedule` from the clock, the cluster's retention setting, the slots that this node
+    /// leads, and the hints. Reads no rows.
     fn tick(&self, schedule: &mut Schedule) {
-        // Report the lag before advancing `schedule.now`. The lag then counts only the work that
-        // was already due at the last tick and is still not done.
+        // Report the lag before advancing `schedule.now`, while it still holds the time of the last
+        // tick. Only work that was already due at that tick, and is still not done, then counts as
+        // lag.
         metrics::gauge!("synod_retention_lag_seconds").set(schedule.lag().as_secs_f64());
         let now = self.clock.now();
         let seconds = self.cluster.settings().message_retention.as_secs();
@@ -173,7 +175,8 @@ impl RetentionWorker {
         schedule.queue.start_scan(now, &schedule.leader_slots);
     }
 
-    /// Returns the next conversation that the scan has found, reading at most one slot for it.
+    /// Returns the next conversation that the scan has found. If none is waiting, this scans at
+    /// most one more slot.
     fn scan_step(&self, schedule: &mut Schedule) -> Option<ConversationId> {
         if schedule.scanned.is_empty() {
             let shards = &self.checker.shards;

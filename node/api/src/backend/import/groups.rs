@@ -22,12 +22,12 @@ use crate::ApiState;
 use crate::extract::invalid_field;
 use crate::proposals::require_accepted;
 
-/// Stores `lines`, each with its line number, up to the first bad one. Each line is for a different
-/// group.
+/// Stores the `group` lines in `lines`, and stops at the first line that fails. Each comes with its
+/// line number, and each is for a different group.
 ///
-/// If a line differs from the stored group only in its members, a later `members` line may explain
-/// the difference. Such a line is therefore not included in the import's counts yet, but added to
-/// `other_members`.
+/// A line may describe a group that is already stored and differs only in its members. A later
+/// `members` line may explain that difference. Such a line is therefore not included in the
+/// import's counts yet, but added to `other_members`.
 pub(super) async fn store(
     state: &ApiState,
     lines: Vec<(u64, GroupLine)>,
@@ -208,7 +208,7 @@ impl StoredGroup {
     }
 }
 
-/// Reads a [`StoredGroup`] for `users`.
+/// A query that reads `group` as a [`StoredGroup`], with the membership state of `users`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadGroup {
     group: GroupId,

@@ -116,8 +116,8 @@ async fn remove_members(
     if !owners.is_empty() {
         ensure_active_owner(state, group, Vec::new(), &line.remove).await?;
     }
-    // Remove the owners last. If nobody can succeed a channel's last owner, that owner can leave
-    // only after all other members have left.
+    // Remove the owners last. If no member can take over from a channel's last owner, that owner
+    // can leave only after all other members have left.
     for chunk in others.chunks(CONCURRENCY).chain(owners.chunks(CONCURRENCY)) {
         let mut removals = Vec::new();
         for &member in chunk {

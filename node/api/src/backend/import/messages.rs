@@ -1,8 +1,8 @@
 //! Stores one batch of imported messages, with one command for each conversation.
 //!
 //! First, a replica of each conversation [plans](super::plan) the import: it decides which of that
-//! conversation's lines are new and can be stored. The command is valid only while the
-//! conversation's last seq is still the one that the replica saw then.
+//! conversation's lines are new and can be stored. The resulting command is valid only if the
+//! conversation's last seq has not changed since the plan was made.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -83,7 +83,8 @@ struct ParserFeeder<S> {
 }
 
 impl<S: Stream<Item = Result<Bytes, Problem>> + Unpin> ParserFeeder<S> {
-    /// Feeds the parser until `step` completes.
+    /// Passes bytes of the request body to the multipart parser until the parser's future `step`
+    /// completes.
     async fn run<T>(
         &mut self,
         step: impl Future<Output = multer::Result<T>>,

@@ -11,7 +11,7 @@ use encoding_rs::{Encoding, UTF_8};
 use html5gum::{DefaultEmitter, StartTag, Token, Tokenizer};
 use unicode_segmentation::UnicodeSegmentation as _;
 
-/// The names of the tags for each field, in order of preference.
+/// For each field of a preview, the names of the tags that can supply it, in order of preference.
 const TITLE_NAMES: [&str; 3] = ["og:title", "twitter:title", TITLE_ELEMENT];
 const DESCRIPTION_NAMES: [&str; 3] = ["og:description", "twitter:description", "description"];
 const IMAGE_NAMES: [&str; 3] = ["og:image", "og:image:url", "twitter:image"];

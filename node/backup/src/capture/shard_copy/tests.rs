@@ -201,7 +201,8 @@ impl Fixture {
         self.try_back_up(self.repo(), |_| {}).await.unwrap()
     }
 
-    /// Takes and checks a backup. Returns the bytes that taking it read and wrote.
+    /// Takes a backup and checks that it restores. Returns the number of bytes read and the number
+    /// of bytes written while the backup was taken.
     async fn backup_cost(&mut self) -> [u64; 2] {
         self.tables.flush().unwrap();
         let [read, written] = ["rchar", "wchar"].map(io_bytes);
@@ -258,8 +259,8 @@ async fn backup_reads_and_writes_what_changed_at_any_size() {
         let mut node = Fixture::new(conversations);
         let [read, written] = node.backup_cost().await;
         assert!(written < node.row_bytes(), "{written}");
-        // The backup also reads back what it has written, so subtract that to get the bytes that it
-        // read from the tables.
+        // The backup also reads back what it has written. So `read - written` is the number of
+        // bytes that it has read from the tables.
         assert!(
             (node.row_bytes() / 2..node.row_bytes() * 11 / 10).contains(&(read - written)),
             "{read}"
@@ -451,7 +452,7 @@ async fn lost_change_fails_the_checksum() {
     backup.groups[1].shard.as_mut().unwrap().conversations.pop();
     let error = node.restore(&backup).expect_err("a layer is missing").to_string();
     assert!(error.contains("do not match their checksum"), "{error}");
-    // Write enough rows that the next backup merges the oldest layer. It then verifies the
+    // Write enough rows that the next backup merges the oldest layer. That backup then verifies the
     // checksum, notices the missing change and copies the whole shard.
     node.repo().publish(&backup).unwrap();
     node.put_random((20..120).map(|seq| message(0, seq)));

@@ -1,4 +1,5 @@
-//! A table of faults that an operator could provoke, each with its expected verdict.
+//! Tests of the diagnosis of a group. They list faults that an operator could cause, each with the
+//! verdict that the diagnosis must give.
 
 use cluster_config::{Addresses, AdmissionState, ClusterId, NodeSpec, Setting, TokenKey, apply};
 

@@ -17,7 +17,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster whose homes are nodes 1, 2 and 3.
+    /// Starts a cluster in which nodes 1, 2 and 3 are the users' homes, that is, the nodes that
+    /// keep track of the users' connections.
     fn new() -> Self {
         let mut cluster = Self {
             nodes: BTreeMap::new(),

@@ -20,19 +20,20 @@ use crate::presence::PresenceStatus;
 /// The number of entries that every list is guaranteed, however many entries the other lists have.
 /// That is more than the web client needs for a screen of conversations.
 pub(super) const RESERVED_ENTRIES: usize = 16;
-/// The size of the pool that all lists of a node share for entries beyond their reserved ones.
+/// The number of entries in the pool that all watch lists of a node share. A list takes from this
+/// pool once it has more than `RESERVED_ENTRIES` entries.
 pub(super) const SHARED_ENTRIES_MAX: usize = 1 << 18;
 /// Maximum number of entries across all lists of one account on this node.
 pub(super) const ACCOUNT_ENTRIES_MAX: usize = 4096;
 /// Maximum number of lists whose contacts are checked at once.
 const CHECKS_PER_ROUND_MAX: usize = 64;
-/// Maximum number of one account's lists whose contacts are checked at once.
+/// Maximum number of watch lists of a single account whose contacts are checked at once.
 pub(super) const ACCOUNT_CHECKS_PER_ROUND_MAX: usize = 2;
-/// The pause before continuing a check, repeating it, or retrying a read.
+/// The pause before continuing a contact check, repeating one, or retrying a read.
 ///
-/// A user is refused only after two checks have both found that they are not a contact. One check
-/// is not enough, because a new member may learn of a conversation before it appears on their
-/// conversation list.
+/// A list's owner may watch only the presence of their contacts. A watched user is refused only
+/// after two checks have both found that the user is not a contact. One check is not enough,
+/// because a new member may learn of a conversation before it appears on their conversation list.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(400);
 /// How long a user must be disconnected before they are reported as offline. A user who reconnects
 /// to another node within this time is not reported.
@@ -51,7 +52,7 @@ enum Access {
     NonContact,
 }
 
-/// What a connection was last told about a user.
+/// What a connection was last told about the presence of a watched user.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reported {
     Nothing,
@@ -159,8 +160,11 @@ impl WatchList {
         ContactCheck { search, started_at: now, missed_before, has_caught_up: None }
     }
 
-    /// Records that a complete `check` did not find `user` to be a contact. Refuses the user only
-    /// if an earlier check had the same result and this check read up-to-date state.
+    /// Records that `check` has finished without finding `user` among the contacts.
+    ///
+    /// One such result is not enough to refuse the user. The user is refused only if a check that
+    /// started at least `RETRY_INTERVAL` earlier had the same result, and this check has read
+    /// up-to-date state.
     fn record_non_contact(&mut self, user: &UserId, check: &ContactCheck) {
         let Some(entry) = self.entries.get_mut(user) else { return };
         let Access::Unverified(missed_at) = &mut entry.access else { return };
@@ -269,10 +273,11 @@ impl WatchLists {
         }
     }
 
-    /// Calls `update` for each entry whose watched user or list owner is in `changed`, with the
-    /// entry's list and its current access.
+    /// Calls `update` for each watch list entry that `changed` affects. An entry is affected if
+    /// `changed` includes the watched user or the owner of the list.
     ///
-    /// If `update` returns a new access, stores it in the entry and schedules a check of the list.
+    /// `update` receives the entry's list and the entry's current access. If it returns a new
+    /// access, this function stores that in the entry and schedules a check of the list.
     fn recheck(
         &mut self,
         changed: &ChangedUsers,
@@ -304,8 +309,9 @@ impl WatchLists {
         }
     }
 
-    /// Marks a verified contact as unverified again if `lost` includes that user or the list's
-    /// owner, because the two may no longer be contacts.
+    /// Makes the watch lists verify again that a watched user is a contact of the list's owner.
+    /// This affects the entries for which `lost` includes either of the two, because they may no
+    /// longer be contacts.
     pub(super) fn invalidate_contacts(&mut self, lost: &ChangedUsers) {
         self.recheck(lost, |list, access| match access {
             Access::Contact => Some(Access::Unverified(None)),
@@ -320,14 +326,18 @@ impl WatchLists {
         });
     }
 
-    /// Schedules a new check of a refused user if `gained` includes that user or the list's owner,
-    /// because the two may have become contacts. Must not be called while a check is running.
+    /// Schedules a new check for watched users who were refused as non-contacts, but may now be
+    /// contacts of the list's owner. That applies if `gained` includes either the refused user or
+    /// the owner.
+    ///
+    /// Must not be called while a check is running.
     pub(super) fn retry_refused(&mut self, gained: &ChangedUsers) {
         self.recheck(gained, |list, access| match access {
             Access::NonContact => Some(Access::Unverified(None)),
-            // An earlier check did not find the user, and the list's unfinished check may have
-            // missed the new contact too. Two misses would refuse the user. So forget the earlier
-            // miss: the unfinished check alone cannot refuse them.
+            // The two users may have just become contacts. An earlier check did not find the
+            // watched user, and the list's unfinished check may have missed the new contact too.
+            // That would be the second miss, which refuses the user. So forget the earlier miss,
+            // because one miss alone cannot refuse them.
             Access::Unverified(Some(_)) if list.check.is_some() => Some(Access::Unverified(None)),
             Access::Unverified(_) | Access::Contact => None,
         });
@@ -337,8 +347,8 @@ impl WatchLists {
         self.check_queue.first().map(|(at, _)| *at)
     }
 
-    /// Takes the checks that are due, oldest first. Only a limited number of them may belong to the
-    /// same account.
+    /// Takes the checks that are due, oldest first. At most `ACCOUNT_CHECKS_PER_ROUND_MAX` of the
+    /// returned checks belong to any one account.
     pub(super) fn take_due_checks(&mut self, now: Instant) -> Vec<RunningCheck> {
         let mut checks: Vec<RunningCheck> = Vec::new();
         let mut taken = Vec::new();

@@ -31,8 +31,10 @@ pub(super) const ROWS_PER_ROUND: usize = 2048;
 /// Maximum number of users that are handled while a lock is held, or whose last-seen times are read
 /// in one batch.
 const BATCH_USERS_MAX: usize = 4096;
-/// Before a check refuses users as non-contacts, it waits for read barriers on the slots of their
-/// direct conversations with the list's owner. This is the maximum number of those slots.
+/// The most non-contacts for which a check waits for read barriers.
+///
+/// A recent write may have made a user a contact of the list's owner. So before a check refuses a
+/// user, it waits for a read barrier on the slot of their direct conversation with the owner.
 const CATCH_UP_SLOTS_MAX: usize = 64;
 /// Timeout for those read barriers.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
@@ -68,7 +70,7 @@ impl KeyRead for ReadLastSeen {
 pub struct WatchService {
     /// The watch lists to serve.
     pub watches: WatchRegistry,
-    /// Reports who comes and goes, on any node.
+    /// Reports which users go online or offline, on any node.
     pub directory: Directory,
     /// Reads contacts and last-seen times.
     pub shards: Shards,
@@ -167,8 +169,9 @@ impl WatchService {
     async fn advance_check(&self, mut running: RunningCheck) {
         let RunningCheck { owner, check, .. } = &mut running;
         if check.has_caught_up.is_none() {
-            // Read barriers are needed only if the check may refuse a user. It can refuse only the
-            // users that an earlier check did not find either.
+            // The check refuses a user only if an earlier check has also failed to find that user
+            // among the contacts. These users are in `missed_before`. Read barriers are needed only
+            // before a refusal, so skip them if `missed_before` is empty.
             let missed_before = &check.missed_before;
             check.has_caught_up =
                 Some(!missed_before.is_empty() && self.catch_up(owner, missed_before).await);
@@ -181,8 +184,12 @@ impl WatchService {
         self.watches.0.watched_changed.notify_one();
     }
 
-    /// Waits for read barriers on the slots in which a recent write could have made one of
-    /// `non_contacts` a contact of `owner`. Returns whether that succeeded in time.
+    /// Brings this node's reads up to date before `non_contacts` are checked again. Returns whether
+    /// that succeeded in time.
+    ///
+    /// A recent write could have made one of these users a contact of `owner`. So this waits for
+    /// read barriers on the slot of `owner`, and on the slots of the direct conversations between
+    /// `owner` and the first `CATCH_UP_SLOTS_MAX` of these users.
     async fn catch_up(&self, owner: &UserId, non_contacts: &[UserId]) -> bool {
         let direct = non_contacts.iter().map(|user| ConversationId::direct(owner, user).slot());
         let slots: BTreeSet<u16> = direct.take(CATCH_UP_SLOTS_MAX).chain([owner.slot()]).collect();

@@ -76,7 +76,7 @@ impl Fixture {
         self.sessions.register(&Identity { user: user(name), device: DeviceId(2) })
     }
 
-    /// Returns the updates that the watching connection has after `time`.
+    /// Waits for `time`, and then takes the updates that are pending for the watching connection.
     async fn updates_after(&self, time: Duration) -> Updates {
         sleep(time).await;
         take_updates(&self.handle)

@@ -36,7 +36,7 @@ struct Run {
     /// The seq just before the run's first message.
     after: Seq,
     last: Seq,
-    /// The run's messages that the user has sent, in order.
+    /// The messages in this run that the user has sent, in order.
     own: VecDeque<OwnMessage>,
 }
 
@@ -46,8 +46,10 @@ struct Run {
 pub(super) struct RecentMessages(Vec<Run>);
 
 impl RecentMessages {
-    /// Records a message. `own` is set if the user sent it. If the message does not directly follow
-    /// the last recorded one, it starts a new run, which replaces the conversation's previous run.
+    /// Records a message. `own` is set if the user sent it.
+    ///
+    /// Each conversation has one *run* of consecutive messages. If this message does not directly
+    /// follow the last recorded one, it starts a new run, which replaces the old run.
     pub(super) fn add(&mut self, conversation: ConversationId, seq: Seq, own: Option<OwnMessage>) {
         let run = self.take(conversation).filter(|run| run.last.next() == seq);
         let after = Seq(seq.0.saturating_sub(1));

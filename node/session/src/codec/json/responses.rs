@@ -126,8 +126,10 @@ impl ResponseBatcher {
         self.confirmations.remove(&tag)
     }
 
-    /// Takes the ready responses of each frame that is complete or has waited for
-    /// [`BATCH_TIMEOUT`].
+    /// Takes the responses that are due to be sent, grouped by the frame that they answer.
+    ///
+    /// A frame's ready responses are due once none of its responses is still pending, or once the
+    /// first of them has waited for [`BATCH_TIMEOUT`].
     pub(super) fn drain(&mut self, now: Instant) -> Vec<Vec<ReadyResponse>> {
         let mut batches = Vec::new();
         for frame in self.frames.values_mut() {

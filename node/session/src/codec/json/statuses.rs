@@ -76,8 +76,8 @@ impl JsonCodec {
         !self.status_queue.order.is_empty() || !self.awaiting_status.is_empty()
     }
 
-    /// Removes and returns the next status update. The driver then reads the newest of the messages
-    /// whose status the update changes.
+    /// Removes and returns the next status update. An update changes the status of some messages,
+    /// and the driver then reads the newest of those messages.
     pub(crate) fn pop_status(&mut self) -> Option<StatusUpdate> {
         self.status_queue.pop()
     }
@@ -127,8 +127,9 @@ impl JsonCodec {
         self.status_queue.order = self.status_queue.pending.keys().copied().collect();
     }
 
-    /// Encodes a status item for each of `messages` that the user has sent, and queues the part of
-    /// `update` that is not covered yet.
+    /// Encodes a status item for each of `messages`, which are messages that the user has sent.
+    /// Then queues `update` again, for the affected messages that have not been read from the shard
+    /// yet.
     pub(crate) fn encode_status(
         &mut self,
         mut update: StatusUpdate,

@@ -442,7 +442,7 @@ async fn status_covers_missed_progress_but_not_reads_before_connecting() {
     assert_eq!(affected(&mut script), Some((5, 6)));
     script.session.handle_hint(bob_progress(6, 7));
     assert_eq!(affected(&mut script), Some((6, 7)));
-    // The hint for the next cursor move was dropped.
+    // Simulate that the hint for Bob's next cursor move was dropped before it reached the session.
     script.session.handle_lag(MailboxLag::Conversations([conversation()].into()));
     assert!(matches!(script.session.poll_action(), Some(Action::RefreshPosition(_))));
     script.answer_watermarks(&watermarks_after(8));

@@ -28,7 +28,7 @@ impl ClusterView {
         TestStatus::view(self.status.config(), read, move || self.leader_slots())
     }
 
-    /// Takes the slots that the node leads from `read`.
+    /// Returns a view that calls `read` to find out which slots the node leads.
     pub fn with_leader_slots(self, read: impl Fn() -> LeaderSlots + Send + Sync + 'static) -> Self {
         TestStatus::view(self.status.config(), move || self.settings(), read)
     }

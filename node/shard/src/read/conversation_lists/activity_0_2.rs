@@ -29,13 +29,14 @@ use crate::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 
 /// Roughly how many list entries one shard wakes concurrently.
 ///
-/// A conversation's active mark is removed before its members' list entries are woken. In between,
-/// their lists show an outdated summary of the conversation. With this limit, that period lasts
-/// only about one commit.
+/// The upgrade first removes the mark that says that a conversation is active, and only then wakes
+/// its members' list entries. Between the two steps, the lists show an outdated summary of the
+/// conversation. This limit keeps that period down to about one commit.
 const CONCURRENT_ENTRIES: usize = 256;
 
-/// In the shards that this node is responsible for, removes the active marks that version 0.2 put
-/// on conversations, and wakes their members' list entries instead.
+/// Removes the active marks that version 0.2 put on conversations, and wakes the list entries of
+/// those conversations' members instead. It does so in the shards that this node leads, once the
+/// cluster has reached feature level 3.
 ///
 /// Call it regularly, because a restore also writes such marks. It costs nothing once there are
 /// none.
@@ -97,8 +98,9 @@ impl Query for ReadNoneActive {
 
     fn run(&self, shard: &LocalShard) -> Result<Option<u16>, QueryError> {
         let is_empty = shard.active_index()?.page(None, 1).is_empty();
-        // An empty index counts only if the shard has not been split, replaced or moved away since
-        // this handle was obtained. After that, the handle's index is no longer updated.
+        // Once the shard has been split, replaced or moved away, the index of this `shard` handle
+        // is no longer updated. So trust an empty index only if none of that has happened since the
+        // handle was obtained.
         Ok((is_empty && !shard.is_released()).then(|| shard.slots().end))
     }
 }
@@ -168,7 +170,8 @@ async fn find_in_slots(
     Ok(found)
 }
 
-/// Reads a user's active conversations in the shard of `slot`.
+/// A query that reads which of a user's conversations in the shard of `slot` are marked as active.
+/// The module documentation explains that mark.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadActive {
     user: UserId,

@@ -44,8 +44,8 @@ pub struct UnusedGroup {
 }
 
 impl ConversationLists {
-    /// Checks that `adder` may add `users` to a new group or channel without exceeding the
-    /// per-adder limits on their lists. Needs feature level 3.
+    /// Checks that `adder` may add `users` to a new group or channel. Each user's conversation list
+    /// accepts only a limited number of additions from any one adder. Needs feature level 3.
     ///
     /// # Errors
     /// `too_many_conversations`, or an error that prevented the check.
@@ -66,9 +66,9 @@ impl ConversationLists {
             } else {
                 continue;
             };
-            // The limit is reached, so refuse the request unless `user` is already a member. In
-            // that case, it may be a retry of a request that has succeeded, which must not be
-            // rejected.
+            // The limit is reached, so refuse the request. The exception is when `user` is already
+            // a member: the request may then be a retry of one that has succeeded, and such a retry
+            // must not be rejected.
             if !self.is_member_now(id, adder, user).await? {
                 let detail =
                     format!("you have added {user} to {limit} {what}; invite them instead");
@@ -81,9 +81,12 @@ impl ConversationLists {
 
     /// Returns the groups and channels that `user` leaves by blocking `adder`.
     ///
-    /// These are the unused channels that `adder` has added the user to. If `adder` has added the
-    /// user to more than 64 unused ordinary groups, those are included too. The function reads the
-    /// whole list, and skips conversations whose shards are unavailable. Needs feature level 3.
+    /// Only unused ones are considered: `adder` has added the user to them, and the user has not
+    /// read them, written in them or pinned them. The user leaves all such channels. The user
+    /// leaves the ordinary groups only if there are more than 64 of them.
+    ///
+    /// The function reads the user's whole conversation list, and skips conversations whose shards
+    /// are unavailable. Needs feature level 3.
     ///
     /// # Errors
     /// If the user's shard is unavailable.
@@ -100,9 +103,9 @@ impl ConversationLists {
         let mut pages = ListPages::after(user, None);
         while let Some(page) = pages.next_page(&self.shards).await? {
             for (id, entry) in page {
-                // An entry written by version 0.2 does not record its adder. Treat such an entry as
-                // a candidate if it is live (not dormant). The entries of channels are always live,
-                // so it may be a channel that `adder` added.
+                // An entry written by version 0.2 does not record who added the user. If such an
+                // entry is live (not dormant), it may be a channel that `adder` added, because the
+                // entries of channels are always live. So treat it as a candidate.
                 let may_be_his = entry.adder.map_or(entry.is_live(), |named| named.user == hash);
                 if may_be_his && !entry.pinned && matches!(entry.to, ListTarget::Group(_)) {
                     candidates.push(Candidate { id, names_adder: entry.adder.is_some() });
@@ -125,15 +128,16 @@ impl ConversationLists {
 pub(super) struct ReadAdditions {
     adder: UserId,
     now: Timestamp,
-    /// Whether to count [`Additions::channels`].
+    /// Whether the conversation to be added is a channel. [`Additions::channels`] is counted only
+    /// in that case.
     is_channel: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Additions {
-    /// How many groups and channels the adder has added on the current day.
+    /// How many groups and channels the adder has added to the user's list on the current day.
     groups: u64,
-    /// How many of the channels that the adder has added are in the list now.
+    /// The number of channels now in the user's list to which the adder added the user.
     channels: usize,
 }
 

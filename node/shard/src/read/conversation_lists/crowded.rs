@@ -20,8 +20,9 @@ use chat::UserId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// If no request has found a list crowded, the worker waits longer before it makes the list's
-/// entries dormant. It then waits for the list's idle time multiplied by this factor.
+/// A replica can notice a crowded list while applying commands, before any request has found the
+/// list crowded. It then waits longer before it makes the entries dormant: for the list's idle time
+/// multiplied by this factor.
 const UNREQUESTED_DELAY_FACTOR: u32 = 20;
 /// Maximum number of lists that one replica tracks. Once it tracks half this many, all of them
 /// become due for processing at once.
@@ -33,8 +34,9 @@ pub struct DormancyLimits {
     /// A list is *crowded* if it has more live entries than this. It is *short* if its total number
     /// of entries is at most this.
     pub live_max: usize,
-    /// How long a conversation must be idle before its entry becomes dormant, in a list that is
-    /// only just over `live_max`.
+    /// How long a conversation must be idle before its list entry becomes dormant. This value
+    /// applies to a list with only just over `live_max` live entries. With more live entries, the
+    /// time is shorter.
     pub idle_time: Duration,
 }
 
@@ -56,22 +58,23 @@ impl DormancyLimits {
     }
 }
 
-/// The lists of one replica that are crowded, or may be.
+/// The conversation lists on one replica that are crowded (have many live entries), or that may be.
 pub struct CrowdedLists {
     limits: DormancyLimits,
     lists: Mutex<BTreeMap<UserId, Notice>>,
 }
 
-/// What a replica has observed that suggests that a list may be crowded.
+/// The signs that a replica has seen that one user's conversation list may be crowded.
 struct Notice {
     since: Instant,
     /// How many entries were added or woken after `since`.
     ///
-    /// The count may be too high, because it is based on an event that the shard also emits in
-    /// another case: when it stores a summary that shows that a device is behind.
+    /// The count may be too high. It counts a shard event that is also emitted for another reason,
+    /// namely when the shard stores a summary in which a device is behind.
     additions: usize,
-    /// When the list becomes due for processing, if a request has found it crowded. This is the
-    /// earliest time at which the conversations that the request saw can count as idle.
+    /// When to make the list's idle entries dormant. It is set if a request has found the list
+    /// crowded, and is the earliest time at which the conversations that the request saw can count
+    /// as idle.
     due_after_request: Option<Instant>,
 }
 

@@ -61,9 +61,9 @@ pub async fn make_idle_entries_dormant(
     let last_uses = read_each(shards, Recency::Monotonic, &ReadLastUse {}, &live).await;
     let last_uses = live.into_iter().zip(last_uses);
     let last_uses = Vec::from_iter(last_uses.filter_map(|(id, at)| Some((id, at.ok()??))));
-    // Do nothing unless the list is crowded. `last_uses` has no channels, so they do not count.
-    // Channels are always live, and having many of them is no reason to make the other entries
-    // dormant.
+    // Do nothing unless the list is crowded. Channels are not in `last_uses`, so they do not count
+    // towards that. A channel's entry is always live, and having many channels is no reason to make
+    // the other entries dormant.
     if last_uses.len() <= limits.live_max {
         return Ok(());
     }
@@ -80,8 +80,8 @@ pub async fn make_idle_entries_dormant(
     Ok(())
 }
 
-/// Step 1 of the module's procedure: reads the versions of the entries, skipping those that are no
-/// longer live.
+/// Reads the versions of the entries `ids`, skipping those that are no longer live. This is step 1
+/// of the procedure in the module documentation.
 fn live_versions(
     shard: &LocalShard,
     user: &UserId,
@@ -95,7 +95,8 @@ fn live_versions(
     Ok(versions)
 }
 
-/// Runs steps 2 to 4 of the module's procedure for `entries`.
+/// Makes `entries` dormant by running steps 2 to 4 of the procedure in the module documentation.
+/// Each entry comes with the version that was read in step 1.
 async fn make_dormant(shards: &Shards, user: &UserId, entries: Vec<(ConversationId, ListVersion)>) {
     let mark = async |(id, version): (ConversationId, ListVersion)| {
         let command = proto::Command::MarkDormant { id, member: user.clone() }.encode();

@@ -85,10 +85,12 @@ pub async fn unread_total(
 ) -> Result<UnreadTotal, Problem> {
     let recency = recency.pinned();
     let read = || ListWindow::read(shards, user, Selection::Nothing, recency, None);
-    // `window.head` has the sum of the unread counts in all entries' summaries. The summaries of
-    // live entries are outdated, so the code below subtracts their counts from that sum. That is
-    // only correct if the head and the live entries come from the same version of the list. If they
-    // do not, read again.
+    // `window.head` has the sum of the unread counts in the summaries of all entries. A live
+    // entry's summary is outdated, so the code below replaces its count in that sum with the
+    // conversation's current count.
+    //
+    // That is correct only if the head and the live entries were read from the same version of the
+    // list. If they were not, read again.
     let is_torn = |window: &ListWindow| {
         !window.is_whole_list && window.live.iter().any(|it| it.version > window.head.version)
     };
@@ -181,9 +183,9 @@ impl ConversationLists {
         let is_incomplete = !window.unavailable.is_empty();
         let mut page = ListPage { is_incomplete, ..ListPage::default() };
         page.token.version = window.head.version;
-        // Set the token's owner, unless the read was only monotonic. Such a read may be stale, and
-        // a client that asked for the changes since then could miss a change permanently. A request
-        // for changes refuses a token that has no owner.
+        // A client can use the token to ask for later changes, but only if the token has an owner.
+        // Leave the owner unset after a monotonic read. Such a read may be stale, and a client that
+        // continued from it could miss a change permanently.
         if recency != Recency::Monotonic {
             page.token.owner = owner;
         }
@@ -303,9 +305,9 @@ impl ConversationLists {
         let token = ListToken { owner, version: since.version, ..ListToken::default() };
         let is_incomplete = !window.unavailable.is_empty();
         let mut page = ListPage { token, is_incomplete, ..ListPage::default() };
-        // Collect the changed entries. The live ones come first. Each has a stamp, which is a short
-        // hash of the conversation's state, and counts as changed if the token does not have that
-        // stamp.
+        // Collect the changed entries, starting with the live ones. Each live entry has a stamp,
+        // which is a short hash of the conversation's state. The entry counts as changed if the
+        // client's token does not contain that stamp.
         let mut changed: Vec<(ListEntry, Option<Stamp>)> = Vec::new();
         let states = self.live_states(user, &window, recency).await?;
         for (entry, state) in window.live.iter().zip(states) {
@@ -334,8 +336,11 @@ impl ConversationLists {
         Ok(page)
     }
 
-    /// Adds as many of the `changed` entries to `page` as fit, and advances the page's token past
-    /// them. Returns the id of the last live entry that it handled.
+    /// Adds as many of the `changed` entries to `page` as fit, and updates the page's token to
+    /// record that the client has seen them.
+    ///
+    /// Returns the id of the last live entry that was handled. A live entry is one that is paired
+    /// with a stamp in `changed`.
     async fn report_changes(
         &self,
         user: &UserId,
@@ -369,9 +374,10 @@ impl ConversationLists {
                 }
                 Lookup::Left => page.removed.push(id),
                 Lookup::Unavailable => {
-                    // If the entry is dormant, stop the token's version from advancing, so that a
-                    // later request reports the entry. A live entry does not need that. Its stamp
-                    // (state hash) is left out of the token, so a later request reports it anyway.
+                    // The conversation cannot be read now, so a later request must report its
+                    // entry. For a dormant entry, this requires that the token's version stops
+                    // advancing. A live entry needs nothing extra: its stamp (state hash) is left
+                    // out of the token, so a later request reports it anyway.
                     is_blocked |= !window.is_live(id);
                     if !page.unavailable.iter().any(|named| named.id == id) {
                         page.unavailable.push(entry);
@@ -418,10 +424,11 @@ impl ConversationLists {
         let read = ReadState::new(user, &window.live);
         let remaining = window.remaining(recency);
         let mut states = look_up(&self.shards, window, remaining, &read, &window.live).await?;
-        // If the user seems to have left a conversation, read it again with a new read barrier. The
-        // user may instead have joined it after this request's barrier on the conversation's shard.
-        // The list would then name the conversation, while the state that was read does not have
-        // the user as a member yet.
+        // If the user seems to have left a conversation, read it again with a new read barrier.
+        //
+        // The user may in fact have just joined it, after this request had passed its read barrier
+        // on the conversation's shard. The user's list would then already name the conversation,
+        // but the state that was read would not have the user as a member yet.
         let is_unsure =
             |state: &Lookup<_>| recency != Recency::Monotonic && matches!(state, Lookup::Left);
         let unsure = window.live.iter().zip(&states).filter(|(_, state)| is_unsure(state));

@@ -30,12 +30,13 @@ pub struct LiveEntries {
     pub is_whole_list: bool,
 }
 
-/// Reads the live entries of the list of `user`. If there are many, it asks for the idle ones to be
-/// made dormant.
+/// Reads the live entries of the list of `user`, that is, those that are not dormant. A short list
+/// is returned whole. If there are many live entries, this also asks for the idle ones to be made
+/// dormant.
 ///
-/// `active` holds the conversations that have changed without waking their entries, which happens
-/// only [during an upgrade](super::activity_0_2). It is `None` if those conversations are unknown.
-/// The function then returns `None` if the list is long.
+/// [During an upgrade](super::activity_0_2), a conversation can change without waking its entries.
+/// `active` lists such conversations, or is `None` if they are unknown. If they are unknown and the
+/// list is long, the function returns `None`.
 ///
 /// # Errors
 /// On a storage error.

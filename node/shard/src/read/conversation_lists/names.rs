@@ -18,7 +18,7 @@ use crate::read::history::batch::{KeyRead, read_available};
 use crate::read::query::{Recency, Shards};
 use crate::state::ShardReader;
 
-/// The dormant entries that one step of a search reads.
+/// The number of dormant list entries that one step of a search reads.
 pub(super) const SEARCH_STEP: usize = 1024;
 /// A search ends its page after examining this many entries, however few matches it has found.
 pub(super) const SEARCHED_MAX: usize = 8 * SEARCH_STEP;
@@ -78,8 +78,9 @@ pub(super) struct Title {
 
 /// Reads the title of a group as `user` sees it.
 ///
-/// The title is the group's name. Without a name it is the other members, and without those it is
-/// the group's id. A small managed group shows both name and members, as in "Road bike · Ben".
+/// The title is the group's name. A group without a name shows its other members instead, or its id
+/// if it has no other members. A small managed group shows both its name and its members, as in
+/// "Road bike · Ben".
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadTitle {
     user: UserId,

@@ -68,7 +68,8 @@ pub(super) struct ConversationState {
 
 impl ConversationState {
     /// Returns a copy of `entry` that is updated with this state, as if a new summary had been
-    /// stored. Returns `None` if a page with `filter` omits the conversation.
+    /// stored. Returns `None` if the conversation is unlisted and `filter` does not admit hidden
+    /// conversations.
     pub(super) fn into_entry(self, entry: &ListEntry, filter: &ListFilter) -> Option<ListEntry> {
         (!self.is_unlisted || filter.admits_hidden()).then(|| ListEntry {
             at: chat::last_activity(self.last_at, self.has_just_joined, entry.added_at),
@@ -220,7 +221,7 @@ impl KeyRead for ReadSummary {
 pub struct ConversationSummary {
     /// The conversation that is summarised.
     pub id: ConversationId,
-    /// The conversation's view for the user.
+    /// The view of the conversation, as read for the user.
     pub view: ConversationView,
     /// The custom data that the application has stored on the conversation, if it is a group.
     pub custom: Option<CustomData>,
@@ -249,7 +250,8 @@ pub struct LastMessage {
 }
 
 impl ConversationSummary {
-    /// Returns about how many bytes its content takes in a response.
+    /// Returns roughly how many bytes this summary's last message and custom data take in a
+    /// response.
     pub(super) fn response_bytes(&self) -> usize {
         let last = self.last_message.as_ref();
         last.map_or(0, |last| message_bytes(&last.message, last.patch.as_ref()))

@@ -1,9 +1,12 @@
-//! The token with which a client asks what has changed in its conversation list.
+//! The token with which a client asks what has changed in its conversation list. The token records
+//! all that the client has seen, so no node keeps any state.
 //!
-//! A dormant entry, which holds a summary of an idle conversation, changes only together with the
-//! list's version. So the version in the token shows which dormant entries have changed. The
-//! conversation of a live entry can change without a new list version. So the token also has a
-//! [`Stamp`] (a short hash) of each live entry as the client has seen it. No node keeps any state.
+//! A list has two kinds of entries, and the token tracks them differently:
+//!
+//! - A *dormant* entry holds a summary of an idle conversation. It changes only together with the
+//!   list's version, so the version in the token shows which dormant entries have changed.
+//! - A *live* entry's conversation can change without a new list version. So the token also has a
+//!   [`Stamp`] (a short hash) of each live entry as the client has seen it.
 //!
 //! ```text
 //! format u8 | owner 8 | version u64 | has cursor u8 [ at u64 | conversation 16 ] | stamp 6 ...
@@ -29,7 +32,8 @@ pub(super) type Stamp = [u8; 6];
 pub struct TokenOwner([u8; 8]);
 
 impl TokenOwner {
-    /// Returns the owner of the tokens of `user`.
+    /// Returns the value that identifies the list tokens of `user` in this cluster and history
+    /// epoch.
     pub fn new(cluster: &str, history_epoch: u64, user: &UserId) -> Self {
         let hash = Sha256::digest(format!("{history_epoch} {user} {cluster}"));
         Self(std::array::from_fn(|index| hash[index]))

@@ -45,7 +45,7 @@ pub struct ListFilter {
     pub pinned: Option<bool>,
     /// Whether the user has archived it.
     pub archived: Option<bool>,
-    /// Whether it has unread messages, or is marked as unread.
+    /// Whether the conversation has unread messages, or is marked as unread.
     pub unread: Option<bool>,
     /// Whether it is end-to-end encrypted.
     pub encrypted: Option<bool>,
@@ -121,7 +121,7 @@ pub struct ListEntry {
     /// The mention count in the entry's summary.
     #[serde(default)]
     pub(super) mentions: u64,
-    /// Whether it was encrypted as of its summary.
+    /// Whether the conversation was encrypted when its summary was stored in the entry.
     pub(super) encrypted: bool,
     /// Its tags as of its summary.
     #[serde(default)]
@@ -166,7 +166,7 @@ impl ListEntry {
     }
 }
 
-/// The entries to read besides the live ones.
+/// Selects which entries of the list a request reads in addition to the live entries.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Selection {
     Nothing,
@@ -182,7 +182,7 @@ pub(super) enum Selection {
         after: ListVersion,
         limit: usize,
     },
-    /// The entries that are not live and may need a push notification.
+    /// The dormant entries, that is, those that are not live, which may need a push notification.
     Unnotified,
 }
 
@@ -197,24 +197,27 @@ pub(super) struct ListWindow {
     /// In ascending order of conversation.
     pub(super) live: Vec<ListEntry>,
     pub(super) selected: Vec<ListEntry>,
-    /// The removals among the selected changes, each with its version.
+    /// The conversations that the selected changes removed from the list, each with the list
+    /// version of its removal.
     pub(super) removed: Vec<(ListVersion, ConversationId)>,
-    /// If set, the entries selected for a page are complete only down to this sort key. Older
-    /// entries have not been read.
+    /// If set, reading for the page stopped at this sort key. Older entries have not been read, so
+    /// the selected entries are complete only down to this key.
     pub(super) page_end: Option<SortKey>,
-    /// Set if the selected changes are complete only up to this version.
+    /// Set if there were more changes than the limit allowed. It is the list version of the last
+    /// change that was selected.
     pub(super) changes_end: Option<ListVersion>,
     /// During an upgrade from version 0.2, the slots whose active conversations are unknown.
     #[serde(skip)]
     pub(super) unavailable: Vec<Range<u16>>,
-    /// For a long list, the recency at which to read conversations so that they are at least as new
-    /// as the list's summaries.
+    /// The recency at which the request must read conversations, so that their state is at least as
+    /// new as the summaries in the list. `None` for a short list, which was read in full.
     #[serde(skip)]
     after_summaries: Option<Recency>,
 }
 
 impl ListWindow {
-    /// Reads the window of `user`. `timeout` is passed to [`query_within`].
+    /// Reads the part of the conversation list of `user` that one request needs. `timeout` is
+    /// passed to [`query_within`].
     ///
     /// # Errors
     /// `unavailable` if the user's shard cannot be read.
@@ -239,10 +242,12 @@ impl ListWindow {
                 Self { unavailable: active.unavailable, ..window }
             }
         };
-        // For a long list, the conversations must be read as of now, not as of the request's start.
-        // The list may hold a summary that was stored after this request began. A read as of the
-        // request's start could then return a state that is older than the summary. The client
-        // would keep that outdated state, because no later change of the list would correct it.
+        // For a long list, read the conversations as of now, instead of as of the request's start.
+        //
+        // The list may hold a summary that was stored after this request began. Reading the
+        // conversation as of the request's start could return a state that is older than that
+        // summary. The client would then keep the outdated state, because no later change of the
+        // list would correct it.
         window.after_summaries = (!window.is_whole_list).then(|| recency.renewed().pinned());
         if let Some(Recency::Since(since)) = window.after_summaries {
             let ids = window.selected.iter().map(|entry| entry.id);
@@ -255,14 +260,15 @@ impl ListWindow {
         self.unavailable.iter().any(|slots| slots.contains(&id.slot()))
     }
 
-    /// Returns the recency at which the request must now read the conversations. For a short list,
-    /// this is `recency`. For a long list, it is the time at which the window was read.
+    /// Returns the recency at which the request must read the conversations, now that it has read
+    /// the window. For a short list, this is `recency`. For a long list, the reads must be at least
+    /// as recent as the window.
     pub(super) fn remaining(&self, recency: Recency) -> Recency {
         self.after_summaries.unwrap_or(recency)
     }
 
-    /// Returns whether `entry` is recent enough to lie within the range of sort keys that has been
-    /// read completely, which ends at `page_end`.
+    /// Returns whether `entry` lies in the part of the list that has been read completely. That
+    /// part goes from the newest entry down to the sort key `page_end`.
     pub(super) fn covers(&self, entry: &ListEntry) -> bool {
         self.page_end.is_none_or(|end| entry.sort_key() >= end)
     }
@@ -272,7 +278,8 @@ impl ListWindow {
     }
 }
 
-/// Reads a [`ListWindow`]. See [`live_entries`] for `active`.
+/// A query that reads a [`ListWindow`]. The field `active` is passed to [`live_entries`], which
+/// explains it.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadWindow {
     user: UserId,

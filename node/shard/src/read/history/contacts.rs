@@ -87,9 +87,9 @@ pub async fn is_contact(
         return Ok(true);
     }
     barrier.map_err(|error| problems::from_route(&error))?;
-    // `other` may just have stopped being passive, by writing in one of the shared groups through
-    // another node. So read the groups in which `other` looked passive again, this time
-    // linearizably.
+    // `other` looked passive in some shared groups: they had been added by someone else and had not
+    // written there. But they may have just written in one of those groups through another node. So
+    // read those groups again, this time linearizably.
     let groups = std::mem::take(&mut search.groups_to_recheck);
     let (found, _) = search.visit_groups(shards, Recency::Linearizable, user, &groups).await;
     match search.failure {
@@ -102,8 +102,8 @@ pub async fn is_contact(
 /// groups once, however many candidates there are.
 #[derive(Debug)]
 pub struct ContactSearch {
-    /// The candidates who have not been found to be contacts yet. It excludes those whose result is
-    /// unknown because a read failed.
+    /// The candidates who have not been found to be contacts yet. A candidate whose result is
+    /// unknown because a read failed is not in this set.
     candidates: BTreeSet<UserId>,
     /// The subset of `candidates` who are not known to hide their presence or to have blocked the
     /// user.
@@ -111,10 +111,12 @@ pub struct ContactSearch {
     has_visited_direct: bool,
     /// The last group that was visited.
     cursor: Option<ConversationId>,
-    /// Some of the shared groups in which a candidate was passive.
+    /// The shared groups in which a candidate was passive, which means that another user added them
+    /// and they have not written there since. These groups may be read again linearizably, in case
+    /// the candidate has just written. At most `CATCH_UP_GROUPS_MAX` are kept.
     groups_to_recheck: Vec<ConversationId>,
-    /// Whether a group could not be read. If so, any undecided candidate might be a contact through
-    /// that group.
+    /// Whether the search skipped a group because it could not be read. If so, a candidate in
+    /// `undecided` may be a contact after all, through that group.
     has_skipped_group: bool,
     /// Why the latest failed read failed.
     failure: Option<Problem>,
@@ -188,8 +190,8 @@ impl ContactSearch {
         Ok(found)
     }
 
-    /// Rules out the candidates who have blocked `user`, and returns those who are contacts through
-    /// their direct conversation.
+    /// Checks the direct conversation between `user` and each undecided candidate. Rules out the
+    /// candidates who have blocked `user`, and returns those who turn out to be contacts.
     async fn visit_direct(&mut self, shards: &Shards, user: &UserId) -> Vec<UserId> {
         self.has_visited_direct = true;
         self.undecided.remove(user);
@@ -264,10 +266,11 @@ impl ContactSearch {
         contacts
     }
 
-    /// Leaves the result for the candidate `user` unknown, because a read failed: of whether they
-    /// have blocked the searching user, or of their presence setting.
+    /// Gives up on the candidate `user`, who is then reported neither as a contact nor as a
+    /// non-contact.
     ///
-    /// They are reported neither as a contact nor as a non-contact.
+    /// Called if it was not possible to read the candidate's presence setting, or whether the
+    /// candidate has blocked the searching user.
     fn leave_open(&mut self, user: &UserId, problem: Problem) {
         self.undecided.remove(user);
         self.candidates.remove(user);
@@ -275,8 +278,8 @@ impl ContactSearch {
     }
 }
 
-/// Reads whether another user has acted in their direct conversation with `viewer`, and whether
-/// they have blocked `viewer`.
+/// A query about another user's direct conversation with `viewer`. It reads whether that other user
+/// has acted in the conversation, and whether that user has blocked `viewer`.
 #[derive(Clone, Serialize, Deserialize)]
 struct ReadDirectRelation {
     viewer: UserId,
@@ -284,7 +287,8 @@ struct ReadDirectRelation {
 
 #[derive(Serialize, Deserialize)]
 struct DirectRelation {
-    /// Whether the other user has acted in the conversation.
+    /// Whether the other user is a member of the conversation and is not passive. A passive member
+    /// was added by someone else and has not written in the conversation since.
     is_active: bool,
     /// Whether the other user has blocked the viewer.
     has_blocked: bool,
@@ -319,9 +323,11 @@ struct ReadSharedMembers {
 
 #[derive(Serialize, Deserialize)]
 struct SharedMembers {
-    /// The candidates who have acted in the group.
+    /// The candidates who are members of the group and are not passive. A passive member was added
+    /// by someone else and has not written in the group since.
     active: Vec<UserId>,
-    /// Whether any candidate is a member who has not acted in the group.
+    /// Whether any candidate is a passive member, that is, was added by someone else and has not
+    /// written in the group since.
     has_passive: bool,
     rows_read: usize,
 }

@@ -17,13 +17,13 @@ use crate::routing::router::RouteError;
 
 /// Every node must reject a session within this time after it has ended.
 const REVOCATION_DELAY_MAX: Duration = Duration::from_secs(5);
-/// A node accepts a session or an API key only if its copy of the relevant state is recent enough.
-/// The node must have known that copy to be up to date at most this long ago.
+/// How stale a node's copy of the state may be when the node accepts a session or an API key.
+/// Within this time, the node must have confirmed that its copy was up to date.
 pub const SESSION_STALENESS_MAX: Duration = Duration::from_secs(4);
 /// How long the node retries while there seems to be no quorum, before it rejects the client.
 ///
-/// The quorum may not really be lost: a node that was busy for half a second considers its peers
-/// dead until their next heartbeat, although it is not partitioned.
+/// The quorum may not really be lost. If this node was too busy to run for half a second, it
+/// considers its peers dead until their next heartbeat arrives.
 pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_millis(800);
 const _: () = assert!(
     SESSION_STALENESS_MAX.as_millis() + QUORUM_TIMEOUT.as_millis()
@@ -82,8 +82,9 @@ pub(super) fn register_queries(server: &QueryServer) {
     server.register::<ResolveName>();
 }
 
-/// Returns whether exactly this name belongs to a user or to a group. A result of `None` is
-/// confirmed by a read at `recency`.
+/// Returns whether a user or a group has exactly this name, or `None` if neither has.
+///
+/// The first read is monotonic. If it finds nothing, the name is read again at `recency`.
 ///
 /// # Errors
 /// If the name's shard is unavailable.

@@ -201,8 +201,9 @@ impl PageReader<'_> {
 
     /// Builds the page of `messages`, which are in ascending order and above `after`.
     ///
-    /// If the first message does not directly follow `after`, the messages in between may have
-    /// expired since the head was read. The page then reports those as expired too.
+    /// There may be a gap between `after` and the first message, because messages may have expired
+    /// since the conversation's head was read. The page then reports the messages in the gap as
+    /// expired too.
     fn page_of(
         &self,
         messages: Vec<Message>,

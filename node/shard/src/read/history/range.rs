@@ -18,10 +18,12 @@ pub struct MessageRange {
     pub after: Seq,
     /// The exclusive upper bound.
     ///
-    /// A read on behalf of a user must stop at the message that was the last one when their
-    /// membership was checked. There are two reasons. Later messages may have been sent after the
-    /// user was removed. And a snapshot installation writes the messages before the other rows, so
-    /// the messages may be newer than the membership that was checked.
+    /// A read on behalf of a user first checks that the user is a member. It must then stop at the
+    /// message that was the last one at the time of that check, for two reasons:
+    ///
+    /// - Later messages may have been sent after the user was removed.
+    /// - Installing a snapshot writes the messages before the other rows, so the stored messages
+    ///   may be newer than the membership that was checked.
     pub before: Option<Seq>,
     /// The most messages to read.
     pub limit: usize,

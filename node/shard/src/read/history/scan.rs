@@ -15,7 +15,8 @@ use crate::state::ShardReader;
 /// The size limit of a page of messages, changes, matches or conversations, as measured by
 /// [`message_bytes`]. A page has at least one item, however large.
 pub const PAGE_BYTES_MAX: usize = 512 << 10;
-/// Maximum number of bytes that a scan reads if its result is small, such as a count.
+/// The maximum number of bytes that a scan may read when it returns only a small result, such as a
+/// count.
 pub(crate) const SCAN_BYTES_MAX: usize = 4 << 20;
 /// How many rows are read at once. A scan therefore reads at most this many rows beyond its size
 /// limit.

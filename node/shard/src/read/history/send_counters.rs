@@ -53,11 +53,12 @@ pub struct SendCounters {
 }
 
 impl SendCounters {
-    /// Returns the conversation's view for `user`, and their counters as of that view. `devices`
-    /// comes from [`device_ids`].
+    /// Returns the conversation's view for `user`, and the user's send counters as of that view.
+    /// `devices` comes from [`device_ids`].
     ///
-    /// It falls back to loading the whole conversation if `devices` is `None`, if the conversation
-    /// stores no receipt summary, or if its rows change during the read.
+    /// Normally only a few rows are read. The whole conversation is loaded instead if `devices` is
+    /// `None`, if the conversation stores no receipt summary, or if the counters change during the
+    /// read.
     ///
     /// # Errors
     /// On a storage error.

@@ -44,7 +44,8 @@ impl SeqRanges {
         self.0.is_empty()
     }
 
-    /// Returns each range as the seq before it and its last seq, in ascending order.
+    /// Returns the ranges in ascending order, each as `(after, last)`. A range starts at the seq
+    /// that follows `after`, and includes `last`.
     pub fn iter(&self) -> impl Iterator<Item = (Seq, Seq)> {
         self.0.iter().copied()
     }

@@ -45,7 +45,8 @@ impl Query for ReadEverJoined {
     }
 }
 
-/// Yields every conversation that `user` is or was in, in monotonic reads.
+/// Yields every conversation that `user` is a member of, or was one of earlier. The reads are
+/// monotonic, not linearizable.
 pub fn conversations_ever_joined<'a>(
     shards: &'a Shards,
     user: &'a UserId,
@@ -72,8 +73,8 @@ pub struct Participation {
 }
 
 impl Participation {
-    /// Reads the participation of `user` linearizably. Returns `None` if the conversation does not
-    /// exist.
+    /// Reads the part of conversation `id` that concerns `user`, with a linearizable read. Returns
+    /// `None` if the conversation does not exist.
     pub async fn read(
         shards: &Shards,
         id: ConversationId,
@@ -155,7 +156,8 @@ pub struct SentPage {
 }
 
 impl SentMessages {
-    /// Starts at the first message that has not expired. `participation` must be that of `sender`.
+    /// Creates a scan of the messages of `sender`, starting at the conversation's first message
+    /// that has not expired. `participation` must be that of `sender`.
     pub fn new(id: ConversationId, participation: &Participation, sender: &UserId) -> Self {
         let head = &participation.view.head;
         Self {

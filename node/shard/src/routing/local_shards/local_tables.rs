@@ -83,7 +83,7 @@ impl Tables for LocalTables {
             .ok()
     }
 
-    /// Only a shard's state machine writes its rows.
+    /// Always fails, because only a shard's state machine may write the shard's rows.
     fn write(&self, _batch: Batch) -> Result<(), StoreError> {
         Err(StoreError::Closed)
     }

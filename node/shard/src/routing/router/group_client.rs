@@ -115,7 +115,8 @@ impl Submission {
                     return Err(UNAVAILABLE);
                 }
                 Err(ProposeError::Unknown) => return Err(failed(RouteError::Unknown)),
-                // Another node's replica has stopped, so its group is about to get a new leader.
+                // The replica that has stopped is on another node. The group is about to elect a
+                // new leader, so wait for that leader and retry.
                 Err(ProposeError::Stopped) if target.leader != Some(self.client.node) => None,
                 Err(ProposeError::Stopped) => return Err(RouteError::Stopped),
             };

@@ -62,11 +62,11 @@ impl LeaderCache {
         Self(Arc::new(Shared { node, peers, owners, running, entries, learned }))
     }
 
-    /// Returns this node's replica of `group` if that replica knows the current leader better than
-    /// the cache does.
+    /// Returns this node's replica of `group`, if that replica is a better source for the current
+    /// leader than the cache.
     ///
-    /// A replica that a shard move is adding or removing may not hear from the leader, so such a
-    /// replica is returned only while it is the leader itself.
+    /// A replica that a shard move is adding or removing may not hear from the leader. Such a
+    /// replica is therefore returned only while it is the leader itself.
     pub(super) fn informed_replica(&self, group: GroupId) -> Option<Group> {
         let Shared { node, owners, running, .. } = &*self.0;
         let replica = running(group)?;
@@ -93,7 +93,8 @@ impl LeaderCache {
         }
     }
 
-    /// Returns whether this node reaches a quorum of `group` according to the cluster config.
+    /// Returns whether this node can reach a quorum of `group`. The group's voters are taken from
+    /// the cluster config.
     pub(super) fn is_quorum_reachable(&self, group: GroupId) -> bool {
         let Shared { node, peers, owners, .. } = &*self.0;
         owners.is_quorum_reachable(group, |id| id == *node || peers.is_alive(id.0))
@@ -126,7 +127,9 @@ impl LeaderCache {
         }
     }
 
-    /// Returns the known term of `group`, or `None` if it is too early for another lookup.
+    /// Records that a lookup of the leader of `group` starts now, and returns the group's last
+    /// known term. Returns `None` instead if the previous lookup started less than
+    /// `LOOKUP_INTERVAL` ago.
     fn start_lookup(&self, group: GroupId) -> Option<u64> {
         let mut entries = self.0.entries.lock();
         let entry = entries.entry(group).or_default();

@@ -39,8 +39,8 @@ struct SlotQueue {
     leader: Option<LeaderTerm>,
     /// Commands submitted to `leader`.
     in_flight: BTreeSet<u64>,
-    /// Commands that were rejected, were submitted to a former leader, or are not submitted yet,
-    /// each with the waker of its task.
+    /// The commands that are not in flight at `leader`, each with the waker of its task. Such a
+    /// command was rejected, was submitted to a former leader, or has not been submitted yet.
     waiting: BTreeMap<u64, Option<Waker>>,
 }
 
@@ -94,8 +94,8 @@ pub(crate) struct OrderTicket {
 }
 
 impl OrderTicket {
-    /// Returns whether the command may be submitted to `leader` now, in which case the caller must
-    /// submit it. Otherwise `waker` is woken when the caller should try again.
+    /// Returns whether the command may be submitted to `leader` now. If this returns `true`, the
+    /// caller must submit the command. Otherwise `waker` is woken when the caller should try again.
     pub(super) fn try_start(&self, leader: LeaderTerm, waker: &Waker) -> bool {
         if planted::bug(planted::Bug::RetryIgnoresOrder) {
             return true;
@@ -123,8 +123,9 @@ impl OrderTicket {
         let queue = state.queues.entry(self.slot).or_default();
         queue.in_flight.remove(&self.number);
         queue.waiting.entry(self.number).or_default();
-        // An earlier command that was also rejected may have been waiting only for this one to
-        // leave `in_flight`. Wake it.
+        // An earlier command may also have been rejected, and may be waiting for `in_flight` to
+        // become empty before it is submitted again. Wake the first waiting command, so that it
+        // checks again.
         let next = queue.take_first_waker();
         drop(state);
         next.into_iter().for_each(Waker::wake);
@@ -261,7 +262,11 @@ mod tests {
         assert!(try_start(&first, OLD_LEADER));
         drop(first);
         assert!(try_start(&one, OLD_LEADER) && try_start(&two, OLD_LEADER));
-        // The most recent response came from another leader, for another slot.
+        // A leader is confirmed if it is the last one to have accepted a command. An unconfirmed
+        // leader is sent only one command of a slot at a time.
+        //
+        // Complete a command for another slot at `NEW_LEADER`, so that `OLD_LEADER` is no longer
+        // confirmed. `one` then cannot be sent to `OLD_LEADER` again while `two` is in flight.
         let other = order.issue_ticket(8);
         assert!(try_start(&other, NEW_LEADER));
         drop(other);

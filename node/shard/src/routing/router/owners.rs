@@ -122,8 +122,9 @@ impl SlotOwners {
         self.0.serving.lock().get(&group).cloned().unwrap_or_default()
     }
 
-    /// Records that another node's replica of `group` has `slots`. A group that the cluster config
-    /// does not list yet is ignored, because its replicas are unknown.
+    /// Records that `group` owns `slots`, as learned from that group's replica on another node. A
+    /// group that the cluster config does not list yet is ignored, because its replicas are
+    /// unknown.
     pub(crate) fn learn_owner(&self, group: GroupId, slots: &Range<u16>) {
         let is_news = self.owner(slots.start).is_some_and(|owner| owner < group);
         if is_news && slots.end <= SLOTS && self.0.serving.lock().contains_key(&group) {
@@ -223,8 +224,8 @@ mod tests {
         assert_eq!((owners.owner(4), owners.owner(7)), (Some(OLD), Some(NEW)));
         assert!(!owners.holds(OLD, &(7..8)) && owners.holds(OLD, &(0..5)));
         assert!(!owners.holds(NEW, &(7..8)), "the new group has not started on this node");
-        // Stale information, as from a cluster config that predates the split or from a lagging
-        // replica, does not change the owner.
+        // Report the old group as the owner again, as a lagging replica or a cluster config from
+        // before the split would. This stale information must not change the owner.
         owners.raise_owner(OLD, &(0..10));
         assert_eq!(owners.owner(7), Some(NEW));
         owners.raise_owner(NEWER, &(8..10));

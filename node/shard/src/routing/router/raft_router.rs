@@ -93,7 +93,8 @@ impl RaftRouter {
             if let Some(group) = self.owners.owner(slot).filter(|group| Some(*group) != excluded) {
                 return Ok(group);
             }
-            // The channel cannot close: its sender lives as long as the router.
+            // Only the timeout needs handling. `changed` cannot fail, because the channel's sender
+            // lives as long as the router.
             if timeout_at(deadline, owner_changes.changed()).await.is_err() {
                 return Err(UNAVAILABLE);
             }
@@ -173,7 +174,8 @@ impl RaftRouter {
         responses.into_iter().filter_map(result).collect()
     }
 
-    /// Runs a read barrier on the replica that this node's queries of `slot` will read.
+    /// Runs a read barrier for `slot`. It runs on the replica, local or remote, to which this
+    /// node's queries of that slot go.
     async fn run_read_barrier(
         self,
         slot: u16,
@@ -210,7 +212,8 @@ impl RaftRouter {
             if Instant::now() >= deadline {
                 return Err(UNAVAILABLE);
             }
-            // The channel cannot close: its sender lives as long as the router.
+            // The result can be ignored. `changed` cannot fail, because the channel's sender lives
+            // as long as the router.
             let _ = timeout(POLL_INTERVAL, owner_changes.changed()).await;
         }
     }

@@ -164,8 +164,8 @@ fn merge(earlier: &mut Command, later: Command) {
             Command::Confirm { seq, unreadable, .. },
             Command::Confirm { seq: to, unreadable: more, .. },
         ) => {
-            // The earlier receipt has already decided which messages up to `seq` are unreadable.
-            // The later one only adds ranges after that.
+            // Up to `seq`, keep the unreadable ranges of the earlier receipt. From the later
+            // receipt, take only the ranges after `seq`.
             *unreadable = unreadable.between(Seq(0), *seq).union(&more.between(*seq, to));
             raise(seq, to);
         }

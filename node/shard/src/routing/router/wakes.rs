@@ -26,10 +26,12 @@ use tokio::time::timeout;
 
 use super::RouterBackend;
 
-/// How long a response waits for the wakes. This is enough for a commit on a busy disk, and matches
-/// how long a request that creates a conversation waits for the list updates.
+/// How long the response to a command is held back while the members' list entries are woken.
+///
+/// This is enough for a commit on a busy disk. A request that creates a conversation waits equally
+/// long for its list updates.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The entries of one conversation that are woken concurrently.
+/// The maximum number of list entries of one conversation that are woken concurrently.
 const CONCURRENT_ENTRIES: usize = 256;
 /// How many sent wakes are remembered. A wake that was forgotten may be sent again, which has no
 /// effect.
@@ -51,8 +53,8 @@ impl Wakes {
         Self(Arc::new(Mutex::new(LruCache::new(REMEMBERED_MAX))))
     }
 
-    /// Starts sending `wake`, unless this node has already done so. The send continues if the
-    /// returned future is dropped.
+    /// Starts sending `wake` to the conversation lists that it names, unless this node has already
+    /// done so. The send continues even if the returned future is dropped.
     pub(super) fn send(&self, router: &(impl RouterBackend + Clone), wake: Wake) -> Sending {
         let key = (wake.conversation, wake.id);
         let start = || tokio::spawn(wake_entries(router.clone(), wake)).map(drop).boxed().shared();
@@ -65,7 +67,8 @@ async fn wake_entries(router: impl RouterBackend, Wake { conversation, id, users
     let proposals = stream::iter(users)
         .map(|user| router.submit(user.slot(), proto::encode_user_command(&user, &command)))
         .buffer_unordered(CONCURRENT_ENTRIES);
-    // The conversation's outbox delivers any wake that fails here.
+    // Failures can be ignored. If a wake fails here, the outbox of the conversation's shard still
+    // delivers it.
     if timeout(WAKE_TIMEOUT, proposals.count()).await.is_err() {
         tracing::debug!(%conversation, "acknowledging a change before all list entries were woken");
     }

@@ -146,8 +146,8 @@ impl fmt::Display for Schema {
 struct Comparison<'a> {
     old: &'a Schema,
     new: &'a Schema,
-    /// The pairs of headings, one from the old schema and one from the new, that have already been
-    /// compared.
+    /// The pairs of definitions that have already been compared. Each pair has the heading (such as
+    /// `struct NAME`) in the old schema, and the heading in the new one.
     visited: BTreeSet<(String, String)>,
     changes: Changes,
 }
@@ -180,8 +180,8 @@ impl Comparison<'_> {
         true
     }
 
-    /// Returns whether two shapes are equal apart from the names of the types that they refer to.
-    /// It also compares the definitions of those types.
+    /// Returns whether two shapes are equal. The types that they refer to may have different names,
+    /// but the definitions of those types must match.
     fn shapes_match(&mut self, old: &str, new: &str) -> bool {
         let mut parts = old.split('`').zip(new.split('`')).enumerate();
         old.matches('`').count() == new.matches('`').count()

@@ -14,14 +14,17 @@ use store::tables::{KeyRange, discard_lost_rows};
 
 use super::{BatchWriter, RangeRows, SnapshotInstaller, shard_ranges};
 
-/// Returns the key of the initial marker. It is in the staging range, so a release that does not
-/// know the marker deletes it with the other staged rows.
+/// Returns the key of the marker row that shows an initial installation to be in progress.
+///
+/// The key is in the staging range. An older release that does not know the marker therefore
+/// deletes it together with the other staged rows.
 pub(super) fn marker_key(group: GroupId) -> Bytes {
     keys::staging(group, &keys::installing(group))
 }
 
 impl SnapshotInstaller<'_> {
-    /// Writes the initial marker if the shard has no rows.
+    /// If the shard has no rows, writes the marker which says that an initial installation is in
+    /// progress.
     pub(super) fn mark_initial_if_empty(&self) -> Result<(), FatalError> {
         let mut writer = BatchWriter::new(self.tables);
         if !self.has_state()? && self.current_rows().next()?.is_none() {

@@ -78,8 +78,9 @@ impl ShardReader {
         Ok(changes)
     }
 
-    /// Reads the text of message `seq` from the row that `source` names, for an edit that left the
-    /// text unchanged. Returns `None` if the message has just been erased.
+    /// Reads the text for an edit that left the text of message `seq` unchanged. Such an edit does
+    /// not store the text itself, and `source` names the row that has it. Returns `None` if the
+    /// message has just been erased.
     fn kept_text(
         &self,
         id: ConversationId,

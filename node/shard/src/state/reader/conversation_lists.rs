@@ -46,8 +46,8 @@ impl ShardReader {
         })
     }
 
-    /// Returns a page of one index of a user's conversation list, newest first. The page has up to
-    /// `limit` of the keys that come just before `before`.
+    /// Returns up to `limit` keys from one index of a user's conversation list, newest first. If
+    /// `before` is given, the page starts with the newest key that is older than `before`.
     pub fn list_index(
         &self,
         user: &UserId,
@@ -121,8 +121,10 @@ impl ShardReader {
         })
     }
 
-    /// Returns the members whose list entries the conversation's next change will wake. `None`
-    /// means all members, and occurs if the conversation has not changed since version 0.2.
+    /// Returns the members whose list entries will be woken when the conversation next changes.
+    ///
+    /// `None` means all members. That is the case if the conversation was last changed by version
+    /// 0.2.
     pub(crate) fn dormant_members(
         &self,
         id: ConversationId,
@@ -136,7 +138,8 @@ impl ShardReader {
         self.read_row(&keys::activity(id), row::decode_activity)
     }
 
-    /// Returns the conversations of a slot that have version 0.2's active mark.
+    /// Returns the conversations of a slot that are marked as active. Version 0.2 puts that mark on
+    /// conversations that have changed.
     pub(crate) fn active_conversations(
         &self,
         slot: u16,

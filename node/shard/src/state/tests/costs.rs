@@ -394,8 +394,8 @@ fn view_of_all_members_reads_no_device_rows() {
 
 #[test]
 fn only_confirmations_in_large_groups_write_receipt_rows() {
-    // A confirmation writes the cursor and the applied state. In a large group it also writes the
-    // member row and the receipt summary.
+    // A confirmation writes two rows: the device's cursor and the shard's applied state. In a large
+    // group it writes two more: the member row and the receipt summary.
     for (others, rows) in [(chat::MEMBERS_WITHOUT_SUMMARY_MAX as u64 - 1, 2), (100, 4)] {
         let (mut shard, tables) = confirmed_group(others);
         shard.run(&[send_in_team("alice", 1, "second")]);
@@ -511,9 +511,9 @@ fn channel_commands_touch_as_many_rows_with_100_000_members_as_with_100() {
             let written = tables.written.lock().len();
             (tables.take_rows_read(), written)
         });
-        // The rows read and written by: a send with a cold cache, a send with a warm cache, a read
-        // mark, a reaction, a join and a leave. The first send also reads four rows of conversation
-        // state.
+        // Each pair is the number of rows read and written by one command. The commands are a send
+        // with a cold cache, a send with a warm cache, a read mark, a reaction, a join and a leave.
+        // With a cold cache, the send also reads four rows of conversation state.
         assert_eq!(costs, [(7, 7), (3, 7), (1, 2), (5, 7), (3, 6), (3, 7)], "{count} members");
         let loaded = shard.reader().conversation(team()).expect("no error").expect("it exists");
         assert_eq!(

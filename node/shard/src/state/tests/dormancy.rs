@@ -52,8 +52,8 @@ fn shard_with_team(level: u32) -> TestShard {
     shard
 }
 
-/// Like [`shard_with_team`], but the group is dormant in the way of version 0.2, which gave every
-/// member's list entry a summary of the group.
+/// Like [`shard_with_team`], but makes the group dormant as version 0.2 did. That version made a
+/// conversation dormant for all members at once, and gave each member's list entry a summary of it.
 fn shard_with_dormant_team_of_0_2() -> TestShard {
     let mut shard = shard_with_team(0);
     let round = shard.next_index();
@@ -77,10 +77,11 @@ fn change_wakes_each_dormant_member_once_even_after_a_restart() {
     assert!(woken_by(&mut shard, 3, &post("third")).is_empty());
 }
 
-/// A new member's conversation list records who added them (the adder).
+/// When a user is added to a conversation, their list entry records who added them (the adder).
 ///
-/// The proposing node writes that directly, but may not get to it if the client disconnects. So the
-/// outbox item must name the adder too.
+/// Normally the node that proposed the addition writes that entry directly. But it may never do so
+/// if the client disconnects, and the entry is then written from the outbox. So the outbox item
+/// must name the adder too.
 #[test]
 fn outbox_names_who_has_added_a_member_from_level_3_on() {
     for (level, expected) in [(2, None), (3, Some(chat::Adder::new(&user("alice"), false)))] {

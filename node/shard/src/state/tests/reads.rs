@@ -248,7 +248,8 @@ fn message_that_expires_during_its_read_is_reported_as_expired() {
 async fn export_reads_each_stored_byte_about_once() {
     const BATCHES: usize = 4;
     const MESSAGES_PER_BATCH: usize = 40;
-    // The larger history does not fit into the cache.
+    // The cache is small enough that the history of the run with 64 conversations does not fit into
+    // it.
     let options =
         TablesOptions { cache_bytes: 512 << 10, layout: ROW_LAYOUT, ..TablesOptions::default() };
     let alice = user("alice");

@@ -220,9 +220,9 @@ impl ReferenceModel {
                 let key = (id, change.device, change.change_id.clone());
                 prefetched.prior_change = self.change_dedup.get(&key).copied();
                 let patch = self.patches.get(&(id, change.seq)).cloned().unwrap_or_default();
-                // The text of an earlier reaction may no longer be stored, and then cannot be
-                // compared. In that case, the earlier reaction matches any other reaction to the
-                // same message.
+                // The earlier change with this id may be a reaction whose text is no longer stored.
+                // The two texts then cannot be compared, so any reaction to the same message counts
+                // as a repeat of the earlier one.
                 if let Some(prior) = &mut prefetched.prior_change
                     && matches!(change.op, MessageOp::React(_))
                     && self.reactions.get(&(id, prior.number)) == Some(&change.seq)

@@ -339,7 +339,8 @@ fn concurrent_readers_see_consistent_conversations() {
             let reader = ShardReader::new(Arc::new(tables.clone()));
             for (key, _) in all_rows(tables) {
                 let Ok(Key::Head(id)) = keys::parse(&key) else { continue };
-                // Panics if the rows are inconsistent.
+                // Loading the conversation panics if its rows are inconsistent, which fails the
+                // test.
                 let conversation = reader
                     .conversation(id)
                     .expect("no error")

@@ -20,11 +20,12 @@ use crate::push::pending::{CheckNotification, Recipient};
 use crate::push::schedule::NextRun;
 use crate::push::sender::PushResult;
 
-/// How often a user is checked when the watch table has no space for them. That table is what
-/// normally detects that a shown notification has become out of date.
+/// How often a user's shown notifications are checked if the watch table is full. Normally the
+/// notified messages are entered in that table, which detects when a notification becomes out of
+/// date.
 const UNWATCHED_RECHECK_DELAY: Duration = Duration::from_secs(900);
-/// A `RetryState` names the notification that is being retried by its number. Corrections have no
-/// number, so they use this one. Real notifications are numbered from 1.
+/// The notification number that a `RetryState` has while a correction is being retried. Corrections
+/// have no number of their own, and real notifications are numbered from 1.
 const RETRY_NUMBER: u64 = 0;
 
 /// Corrects the phones of one user.
@@ -35,9 +36,10 @@ pub(super) struct Corrector<'a> {
 }
 
 impl Corrector<'_> {
-    /// Sends corrections to the registrations whose phones show an alert or a badge, and watches
-    /// the messages that they show for later changes. If the watch table is full, it adds a later
-    /// job to `next`.
+    /// Sends corrections to the registrations whose phones show an alert or a badge.
+    ///
+    /// It also watches the messages in those alerts for later changes. If the watch table is full,
+    /// it instead adds a job to `next` that checks the user again later.
     pub(super) async fn run(
         &self,
         pushes: &BTreeMap<PushId, PushRegistration>,
@@ -96,7 +98,8 @@ impl Corrector<'_> {
         (id, None, job.next_or_retry(recorded, next))
     }
 
-    /// Returns the corrections that `display` needs, and whether every shard could be read.
+    /// Compares the alerts that a phone shows (`display`) with the current state. Returns the
+    /// corrections to send, and whether every shard could be read.
     async fn find(&self, display: &PushDisplay) -> (Vec<PushContent>, bool) {
         let shards = &self.job.context.shards;
         let shown = display.alerts.iter().map(|alert| alert.conversation).collect();
@@ -110,8 +113,8 @@ impl Corrector<'_> {
         let mut is_complete = current.iter().all(Option::is_some);
         let mut corrections = Vec::new();
         // Before correcting an alert, confirm with a linearizable read that it is really out of
-        // date. The first read may have used a replica that is behind the one from which the alert
-        // was made, possibly by an earlier leader.
+        // date. The read above may have used a lagging replica. The alert may have been made from a
+        // more recent replica, for example by an earlier leader.
         let recency = Recency::Linearizable.pinned();
         for (shown, current) in display.alerts.iter().zip(current) {
             if current.is_none_or(|current| current == Some(*shown)) {
@@ -138,8 +141,9 @@ impl Corrector<'_> {
             // `push_content` was turned off, so nothing would update the badge again. Clear it.
             (display.badge > 0).then_some(0)
         } else if let Ok(total) = unread_total(shards, &self.job.user, Recency::Monotonic).await {
-            // The unread total is incomplete if some counts were capped. In that case, send the
-            // badge only along with another correction, not in a push of its own.
+            // If the unread counts of some conversations were capped, the total may be too low. In
+            // that case, send the badge only along with another correction, not in a push of its
+            // own.
             (total.capped == 0 || !corrections.is_empty()).then_some(total.messages)
         } else {
             is_complete = false;

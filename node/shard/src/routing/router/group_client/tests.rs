@@ -113,7 +113,7 @@ impl PeerNetwork for Replicas {
     }
 }
 
-/// One connection of a node that runs no replica.
+/// Simulates one client connection on a gateway, which is a node that has no replica of the group.
 struct Gateway {
     script: Arc<Mutex<Script>>,
     peers: PeerClient,
@@ -192,7 +192,8 @@ async fn remote_commands_keep_their_order_across_leader_changes() {
         gateway.elect(Some(successor));
         let third = gateway.submit(3);
         let fourth = gateway.submit(4);
-        // The later commands are polled first.
+        // Poll the later commands first. The commands must still reach the log in the order in
+        // which they were submitted.
         assert!(join_all([fourth, third, rejected]).await.iter().all(Result::is_ok));
         assert_eq!(gateway.log(), [1, 2, 3, 4]);
     }

@@ -31,8 +31,8 @@ struct Run {
     /// The variant that this run takes for each enum, keyed by the enum's heading in the schema
     /// (`enum NAME`). For an enum that is not listed, the run takes the first variant.
     variants: BTreeMap<String, &'static str>,
-    /// The field that this run leaves out: the struct's heading in the schema (`struct NAME`), and
-    /// the field's name.
+    /// The field that this run leaves out, as a pair: the heading of its struct in the schema
+    /// (`struct NAME`), and the name of the field.
     omitted: Option<(String, &'static str)>,
 }
 
@@ -44,7 +44,8 @@ pub(super) struct Tracer {
     /// A stack of the shapes of finished values. A shape stays here until the container that holds
     /// its value has been traced too.
     shapes: Vec<String>,
-    /// The headings of the structs and enums around the current value.
+    /// The structs and enums that enclose the current value. Each is given by its heading in the
+    /// schema, such as `struct Name`.
     path: Vec<String>,
 }
 
@@ -170,7 +171,8 @@ impl Tracer {
         Ok(self.run.variants.get(&heading).unwrap_or(&variants[0]))
     }
 
-    /// Records the last shape as that of a field or variant of the current type.
+    /// Takes the shape of the value that was just traced off the stack, and records it as the shape
+    /// of `member`, which is a field or variant of the current type.
     fn finish_member(&mut self, member: &str) {
         let shape = self.pop_shape();
         let members = self.path.last().and_then(|heading| self.schema.0.get_mut(heading));

@@ -66,7 +66,8 @@ struct TestChannel {
 }
 
 impl TestChannel {
-    /// The webhooks of `members` are at the host `server`.
+    /// Starts a pusher, and creates a channel with `members`. Each of them gets a webhook at the
+    /// host `server`.
     async fn start(members: &[String], server: &str) -> Self {
         let (fake, state) = fake_delivery_node();
         add_user_with_webhook(&fake, "anna", "quick");
