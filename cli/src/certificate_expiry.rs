@@ -8,7 +8,7 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// How long before a CA expires the operator is warned. The period is long because the new CA has
 /// to be distributed to every application that pins the old one.
 const CA_NOTICE_MS: u64 = 180 * DAY_MS;
-/// How long before any other certificate expires the operator is warned.
+/// For a certificate other than the CA's, the operator is warned this long before it expires.
 const NOTICE_MS: u64 = 30 * DAY_MS;
 /// An expiry within this period is imminent. The alert `SynodCertificateExpiring` uses the same
 /// period.

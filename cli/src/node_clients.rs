@@ -49,10 +49,12 @@ impl NodeClients {
         synod_client::Config::new(Vec::new(), ca_pem.clone()).tls()?;
         let known = target.nodes.into_iter().collect();
         let clients = BTreeMap::new();
-        // Choose the context that will be updated with the nodes' current addresses. If all nodes
-        // have changed address, an operator can pass one `--addr` together with the outdated
-        // `--ctx` to update that context. Allow this only if the context's own token is used. By
-        // accepting that token, the nodes prove that they belong to the context's cluster.
+        // Choose the context that will be updated with the nodes' current addresses.
+        //
+        // If all nodes have changed address, an operator can repair the outdated context by passing
+        // its `--ctx` together with one working `--addr`. Allow this only if the command uses the
+        // context's own token. By accepting that token, the nodes prove that they belong to the
+        // context's cluster.
         let uses_context_token = admin.token_file.is_none();
         let context = context.or_else(|| admin.cluster.ctx.clone().filter(|_| uses_context_token));
         Ok(NodeClients { ca_pem, token, known, clients, context })
@@ -218,7 +220,7 @@ pub(crate) async fn responding_addresses(addresses: Vec<Address>, ca_pem: Vec<u8
     let deadline = Instant::now() + PROBE_TIMEOUT;
     let replies =
         join_all(addresses.into_iter().map(|address| nodes.status(address, deadline))).await;
-    // A refusal also shows that a node is running.
+    // An error status, such as a refusal of the token, also shows that a node is running.
     let responded =
         |replies: &StatusReply| matches!(replies.1, Ok(_) | Err(NodeRequestError::Status(..)));
     replies.into_iter().filter(responded).map(|(address, _)| address).collect()

@@ -79,7 +79,8 @@ fn three_nodes_form_a_cluster_with_the_commands_that_init_prints() {
 fn join_token_admits_only_its_number_of_nodes() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 2);
-    // The token was good for one node besides the bootstrap node, and is used up.
+    // The join token allowed one node to join the bootstrap node. That has happened, so the token
+    // is used up.
     let late = TestNode::prepare(&home, 9);
     let refused =
         home.run(&["start", "--config", late.config_path(), "--join", &cluster.join_token]);

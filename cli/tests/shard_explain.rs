@@ -11,7 +11,8 @@ use crate::node_clients::{TestCluster, TestNode};
 use crate::synod::{TEST_TIMEOUT, TestHome, eventually, signal};
 use serde_json::Value;
 
-/// Short, because some verdicts hold only briefly.
+/// The polling interval. It is short, because a shard's explanation shows some verdicts only
+/// briefly.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A cluster into which faults are injected one after another.
@@ -55,8 +56,9 @@ impl FaultHarness<'_> {
         self.cluster.join(node, &join);
     }
 
-    /// Waits until the shard whose preferred leader is node 3 again has the verdict that it had
-    /// before the disk was filled.
+    /// Waits until node 3's disk is no longer reported as low. To detect that, it watches the shard
+    /// whose preferred leader is node 3, until that shard's verdict is the same as before the disk
+    /// was filled.
     fn wait_for_disk_recovery(&self) {
         eventually("the disk is no longer reported as low", || {
             let shard = self.resolve_shard(ShardSelector::PreferredBy(3)).to_string();

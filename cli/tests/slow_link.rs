@@ -23,7 +23,8 @@ const TEXT_BYTES: usize = 62_000;
 const MESSAGES: usize = 12;
 /// Reading this many messages at 64 kbit/s takes longer than the timeouts of a connection.
 const SLOW_MESSAGES: usize = 5;
-/// Reading a page of this many messages takes longer than the Rust client's request timeout.
+/// Over the slow link, reading a page of this many messages takes longer than the Rust client's
+/// request timeout.
 const PAGE_MESSAGES: usize = 2;
 /// The length of a slow UDP link's queue. This is about one second's worth of full packets.
 const QUEUED_PACKETS_MAX: usize = 8;

@@ -88,7 +88,8 @@ impl RemoteData {
         data
     }
 
-    /// The client retries, because nodes and shards restart under load.
+    /// Returns a client that calls `node` with the API key. The client retries, because nodes and
+    /// shards restart under load.
     fn backend(&self, node: usize) -> RestClient {
         RestClient::new(self.plain[node - 1]).with_token(&self.api_key).retrying()
     }
@@ -178,7 +179,7 @@ fn rolling_upgrade_works_under_load_and_is_final_once_finished() {
     let old_nodes: Vec<usize> = (1..=NODES).filter(|node| *node != first).collect();
     assert_eq!(mixed["waitsFor"], json!(old_nodes));
 
-    // The old build reads from new replicas.
+    // Check that a node on the old build can read a shard whose replicas run the new build.
     for node in &replicas {
         cluster.upgrade(*node, &new);
         load.wait_for_acks(60);

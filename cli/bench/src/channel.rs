@@ -94,7 +94,8 @@ struct ChannelResult {
     memory: Option<(f64, f64)>,
 }
 
-/// Runs the benchmark. The first account is the owner, and the others connect.
+/// Runs the benchmark. The first of `accounts` owns the channel, and the others connect as its
+/// members.
 async fn measure(
     args: &BenchChannelArgs,
     target: &TargetCluster,

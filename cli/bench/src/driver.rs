@@ -103,7 +103,7 @@ pub(super) struct HistoryParams {
 /// The account and the work assigned to one connection.
 pub(super) struct ClientSlot {
     pub(super) account: Account,
-    /// The conversations that it sends to, round robin.
+    /// The conversations that this client sends to, round robin.
     pub(super) targets: Vec<send::To>,
     /// Scheduled send times from the pacer, in an open loop.
     pub(super) ticks: Option<mpsc::Receiver<Instant>>,

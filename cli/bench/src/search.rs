@@ -30,7 +30,7 @@ pub(super) struct SearchProbe {
 }
 
 pub(super) struct SearchStats {
-    /// For each probe, the time from sending the message to the response that contained it.
+    /// For each probe, the time from sending the message until a search first returned it.
     found: LatencyHistogram,
     /// How long the last probe had been waiting when the measurement window ended.
     ///

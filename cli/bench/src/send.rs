@@ -134,7 +134,9 @@ async fn measure(
 
 type TickChannels = (Vec<mpsc::Sender<Instant>>, Vec<Option<mpsc::Receiver<Instant>>>);
 
-/// Creates a pacer channel for each sending client of an open loop. The other users get `None`.
+/// If the benchmark sends at a fixed rate (an open loop), creates a channel for each sending
+/// client, through which the pacer tells it when to send. Every other user gets `None` instead of a
+/// receiver.
 fn tick_channels(args: &BenchSendArgs, users: usize) -> TickChannels {
     let mut senders = Vec::new();
     let tick_receivers = (0..users).map(|user| {
@@ -228,8 +230,8 @@ impl Workload for SendWorkload {
         window: MeasurementWindow,
     ) {
         if state.rest && !slot.targets.is_empty() {
-            // A REST sender does not need this connection. If it also receives messages, it has a
-            // second slot for receiving.
+            // A client that sends by REST does not need this connection. If the client also
+            // receives messages, it has a second `ClientSlot` for that.
             drop(conn);
             return rest::send_messages(&state, slot, window).await;
         }

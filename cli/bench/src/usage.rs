@@ -74,7 +74,8 @@ fn cpu_seconds(nodes: &[Scrape]) -> Option<f64> {
     total.filter(|_| !nodes.is_empty())
 }
 
-/// Each backlog gauge with its maximum over the nodes, or `None` if no node reports it.
+/// The name of each backlog gauge, with the gauge's highest value on any node. The value is `None`
+/// if no node reports that gauge.
 pub(super) struct Backlog([(&'static str, Option<f64>); 3]);
 
 impl Backlog {

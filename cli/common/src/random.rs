@@ -33,7 +33,7 @@ pub fn duration_between(rng: &mut impl Rng, range: DurationRange) -> Duration {
 pub fn fresh_seed() -> u64 {
     let mut bytes = [0; 4];
     getrandom::fill(&mut bytes).expect("the operating system provides randomness");
-    // Only 32 bits, so that a user can retype it.
+    // Use only 32 bits, so that the seed is short enough for a user to retype.
     u64::from(u32::from_le_bytes(bytes))
 }
 

@@ -79,7 +79,7 @@ pub(crate) struct CheckerInput {
 /// Anomaly counts. A message is counted once per kind of anomaly, however many replicas show it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Findings {
-    /// Acknowledged or assigned a seq, but missing from a replica.
+    /// Messages that were acknowledged or assigned a seq, but are missing from a replica.
     pub(crate) lost: u64,
     /// Stored, or delivered to a bot, more than once.
     pub(crate) duplicated: u64,
@@ -197,8 +197,8 @@ impl<'a> RoundChecker<'a> {
         self.input.base.get(chat).copied().unwrap_or(0)
     }
 
-    /// Returns the number of the last message that the bot of `tag` sent to the conversation of
-    /// `tag` in earlier rounds.
+    /// Returns how far earlier rounds have verified the messages from one bot to one conversation:
+    /// the number of the last such message, or 0. `tag` identifies the bot and the conversation.
     fn verified_count(&self, tag: MessageTag) -> u64 {
         self.input.verified_counts.get(&(tag.chat, tag.bot)).copied().unwrap_or(0)
     }
@@ -426,8 +426,9 @@ pub(crate) fn decide_verdict(findings: &Findings, run: RunSummary) -> Verdict {
     if !findings.is_clean() || run.crashes > 0 {
         Verdict::Fail
     } else if run.histories == 0 {
-        // Check `histories` before `acked`. `acked` is updated only after the histories have been
-        // read back, so it would be 0 too, and the verdict would give the wrong reason.
+        // Check `histories` before `acked`. If no history was read back, `acked` is 0 too, because
+        // it is only updated afterwards. The verdict would then wrongly say that nothing was
+        // acknowledged.
         Verdict::Incomplete("nothing was read back")
     } else if run.acked == 0 {
         Verdict::Incomplete("nothing was acknowledged")

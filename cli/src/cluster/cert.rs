@@ -185,8 +185,9 @@ async fn rotate_ca(admin: &AdminArgs) -> CommandResult {
 
 /// Describes what the CA rotation is still waiting for, or returns `None` if it is done.
 ///
-/// `before` is the certificate list from when the rotation was started or found in progress. `now`
-/// may come from a node that lags behind and has not seen the rotation yet.
+/// `before` is the certificate list at the time when this command started the rotation, or found it
+/// already in progress. `now` is the latest list. It may come from a node that lags behind and has
+/// not seen the rotation yet.
 fn pending_ca_rotation(before: &CertificateList, now: &CertificateList) -> Option<String> {
     let generation = |certs: &CertificateList| certs.ca.as_ref().map_or(0, |ca| ca.generation);
     let step = before.rotation.as_ref().map(|rotation| rotation.step);

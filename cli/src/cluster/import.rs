@@ -181,9 +181,10 @@ impl Upload {
         counts.changed = 0;
         for ChangedLine { line, field } in std::mem::take(&mut counts.changed_lines) {
             let line = self.number_in_file(line);
-            // The cluster compares a group's stored members only with this one line, not with later
-            // lines that change them. If this command has already compared the members with the
-            // whole file, ignore the difference that the cluster reports.
+            // The cluster compares a group's stored members only with the members on this line. It
+            // does not consider later lines that change them, so it may report a difference that
+            // the file as a whole does not have. Ignore that report if this command has already
+            // compared the members with the whole file.
             let is_settled = field == "members" && self.compared_lines.contains(&line);
             let field = (!is_settled).then_some(field.as_str());
             if let Some(field) = field {

@@ -37,8 +37,8 @@ const ELECTION_GRACE: Duration = Duration::from_millis(200);
 /// started.
 const TOTAL_QUERY_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// The round-trip time between nodes at or above which reconnecting may fail. A node needs three
-/// round trips to connect to a peer, and gives up after one second.
+/// If the round-trip time between two nodes is at least this long, they may fail to reconnect. A
+/// node needs three round trips to connect to a peer, and gives up after one second.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(250);
 /// The round-trip time between nodes at or above which reads on a follower fail.
 ///
@@ -150,9 +150,9 @@ async fn query_once(args: &OperationsArgs) -> Result<ClusterStatus, Failure> {
         Some(ports) => {
             let replies = join_all(ports.iter().map(operations::fetch_status_quickly)).await;
             let mut cluster = ClusterStatus::from_ports(ports.into_iter().zip(replies).collect());
-            // The ports came from the context, which lists the cluster's original nodes. Nodes may
-            // have joined or left since, so query the new ones and drop the addresses of the former
-            // ones.
+            // If the user gave no ports, they came from the context, which lists the cluster's
+            // original nodes. Nodes may have joined or left since. Query the nodes that have
+            // joined, and drop the addresses of the nodes that have left.
             if args.operations.is_empty() {
                 cluster.query_remaining_nodes(&args.admin).await;
                 cluster.drop_stale_addresses();
@@ -1028,7 +1028,8 @@ mod tests {
         assert_eq!(cluster.health(), Health::Unhealthy);
     }
 
-    /// Builds three nodes, of which `nodes` have a ten-year certificate with `days_left` days left.
+    /// Builds the status of a cluster of three nodes. Each node listed in `nodes` has a ten-year
+    /// certificate that expires in `days_left` days.
     fn with_certificate(
         kind: CertificateKind,
         managed: bool,

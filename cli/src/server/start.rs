@@ -123,8 +123,10 @@ pub(crate) async fn check_config(path: &Path, as_json: bool) -> CommandResult {
     Ok(Exit::Ok)
 }
 
-/// Loads the configuration of a stopped node. `node_key` overrides the configured key file, which
-/// may exist only while the service runs.
+/// Loads the configuration of a stopped node.
+///
+/// If `node_key` is given, it replaces the configured path of the key file. This is needed when the
+/// configured file exists only while the service runs, as a systemd credential does.
 pub(crate) fn load_stopped_config(path: &Path, node_key: Option<&Path>) -> Result<Config, Failure> {
     let mut config = load_config(path)?;
     if let Some(key) = node_key {

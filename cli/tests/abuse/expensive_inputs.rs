@@ -34,7 +34,8 @@ const UNPAGED: [&str; 3] =
     ["GET /v1/admin/users/{user}/export", "GET /openapi.json", "GET /v1/messages/{id}"];
 /// The event feed has larger pages, because one reader must keep up with the whole cluster.
 const FEED_PAGE_BYTES_MAX: usize = 4 << 20;
-/// The number of largest-size texts that together take twice [`RESPONSE_BYTES_MAX`] in JSON.
+/// How many texts of the maximum size it takes to fill twice [`RESPONSE_BYTES_MAX`] when they are
+/// encoded as JSON.
 const LARGE_ITEMS: usize = 6;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -142,7 +143,7 @@ fn padded(caller: Caller, body: &Value) -> Vec<u8> {
     (" ".repeat(limit - body.len()) + &body).into_bytes()
 }
 
-/// The `custom` data with the most values.
+/// Returns `custom` data that has as many JSON values as its size limit allows.
 fn largest_custom() -> Value {
     json!({ "a": vec![0; CUSTOM_BYTES_MAX / 2 - 4] })
 }
@@ -178,7 +179,8 @@ fn every_route_and_frame_is_charged_for_its_most_expensive_input() {
         Box::pin(file_routes(inputs)).await;
         Box::pin(link_preview_route(inputs)).await;
         Box::pin(client_frames(inputs)).await;
-        // This hides the group's messages from the user, so it follows the inputs that read them.
+        // This request hides the group's messages from the user, so it must come after the inputs
+        // that read those messages.
         inputs.call_each(User, &["DELETE /v1/conversations/{conversation}/history"]).await;
         Box::pin(encryption_route(inputs)).await;
         Box::pin(backend_routes(inputs)).await;
@@ -329,7 +331,8 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
     inputs.send(User, "PUT /v1/messages/{id}/reaction", json!({ "reaction": "👍" })).await;
     let read = json!({ "sequence": LARGE_ITEMS });
     inputs.send(User, "PUT /v1/conversations/{conversation}/read", read).await;
-    // At this level, the badge has to look for mentions instead of only counting messages.
+    // With the notification level `mentions`, computing the unread badge has to look for mentions
+    // instead of only counting messages.
     let level = json!({ "level": "mentions" });
     inputs.send(User, "PUT /v1/conversations/{conversation}/notifications", level).await;
     let routes = [

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::*;
 use crate::load::user;
 
-/// The pause between two rounds of the bystander.
+/// How long the bystander pauses after each round of chatting.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// The concurrent requests that a node allows on one HTTP/2 connection.
 const STREAMS_PER_CONNECTION: usize = 32;
@@ -48,8 +48,10 @@ impl<'a> Bystander<'a> {
         }
     }
 
-    /// Lets the bystander chat while `attack` runs. The bystander chats once more after `attack`
-    /// has finished, while the attack's result is still alive.
+    /// Lets the bystander chat while `attack` runs, and returns the value that `attack` produces.
+    ///
+    /// After `attack` has finished, the bystander chats once more. The value has not been dropped
+    /// at that point, so anything that it holds open is still open.
     async fn beside<T>(&mut self, attack: impl Future<Output = T>) -> T {
         let chatting = async {
             loop {

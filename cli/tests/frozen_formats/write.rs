@@ -155,7 +155,8 @@ impl Writer {
         self.site.call("PUT /v1/admin/groups/ticket/avatar", &self.api_key, None, image);
     }
 
-    /// Returns the path of a file that was sent.
+    /// Writes the conversations of the fixture. Returns the URL path of a file that was sent in one
+    /// of them.
     fn write_conversations(&self) -> String {
         let members = ["bob", "cat", "gone", "troll"];
         let team =

@@ -61,9 +61,9 @@ impl Line {
 /// The information that a file contains about one group.
 #[derive(Default)]
 struct FileGroup {
-    /// The type of each of the group's `group` and `members` lines, by line number. The group's
-    /// first line is included even if it is a message. Additions and removals of members are sent
-    /// to the cluster when the import reaches one of these lines.
+    /// The lines of the file at which members may be added to or removed from this group in the
+    /// cluster, as a map from line number to line type. These are the group's `group` and `members`
+    /// lines, and also its first line, even if that is a message.
     lines: BTreeMap<u64, LineType>,
     /// The group's members once the whole file has been applied, each with the number of the line
     /// that adds them.
@@ -80,8 +80,8 @@ pub(super) struct FileMembers {
     groups: BTreeMap<GroupId, FileGroup>,
     /// Describes the first line that could not be read.
     error: Option<String>,
-    /// The first `group` line whose members differ from those in an earlier `group` line for the
-    /// same group.
+    /// The number of the first `group` line whose members differ from those in an earlier `group`
+    /// line for the same group.
     conflict: Option<u64>,
 }
 
@@ -144,7 +144,8 @@ struct Difference {
     remove: Vec<UserId>,
 }
 
-/// The difference between the members in a file and in the cluster, by line number.
+/// The differences between the members that a file lists and those that the cluster has. Each
+/// difference is stored under the number of the file's line that it belongs to.
 pub(super) struct MemberChanges {
     by_line: BTreeMap<u64, Difference>,
     /// See [`ImportedMembers::protect`].

@@ -12,8 +12,8 @@ pub(super) fn runs_0_1(node: &NodeStatus) -> bool {
 }
 
 impl ClusterStatus {
-    /// Detects nodes of version 0.1 in a cluster that also has nodes of a later version. These
-    /// versions exchange no data (decision 0092).
+    /// Detects nodes of version 0.1 in a cluster that also has nodes of a later version. Version
+    /// 0.1 exchanges no data with later versions (decision 0092).
     pub(super) fn incompatible_versions(&self) -> Option<HealthProblem> {
         let (old, new): (Vec<_>, Vec<_>) = self.responding().partition(|node| runs_0_1(node));
         if old.is_empty() || new.is_empty() {

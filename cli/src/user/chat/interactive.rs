@@ -34,9 +34,9 @@ use crate::user::verification::{self, VerificationSummary};
 
 /// How many messages are loaded at once in the open conversation's timeline.
 ///
-/// When the user scrolls back, the displayed page ends in the middle of the loaded messages. Only
-/// the older half of them is then available to fill the screen, and that half is still more than
-/// the number of rows of any screen.
+/// When the user scrolls back, the displayed page ends in the middle of the loaded messages, so
+/// only the older half of them can fill the screen. This number is large enough that half of it
+/// fills any screen.
 const PAGE_SIZE: u32 = 200;
 /// How many conversations are loaded per request. This is about one screenful, so that the first
 /// screen appears quickly.
@@ -45,8 +45,8 @@ const LIST_PAGE_SIZE: u32 = 40;
 const REQUESTS_MAX: usize = 16;
 /// Maximum number of users whose presence is watched.
 ///
-/// This is half of what a node allows. Right after a switch to another conversation, the users of
-/// both conversations are watched for a moment.
+/// This is only half of what a node allows, because right after a switch to another conversation,
+/// the users of both conversations are watched for a moment.
 const WATCHED_MAX: usize = 250;
 /// Shown while a command runs in the background.
 const WORKING_NOTICE: &str = "working…";
@@ -501,7 +501,8 @@ impl<'a> ChatApp<'a> {
         result.unwrap_or_else(|failure| failure.message)
     }
 
-    /// Returns a future for the output or error of a command, in the conversation that is open now.
+    /// Returns a future that runs the command `line` in the conversation that is open now. The
+    /// future yields the command's output or its error message.
     fn run_action(&self, line: &str) -> LocalBoxFuture<'a, Vec<String>> {
         let to = match &self.ui.pane {
             Pane::Chat(chat_pane) => Some(chat_pane.to.clone()),

@@ -49,8 +49,8 @@ pub(super) async fn run(client: &Client, inbox: Inbox, to: Recipient) -> Command
     result
 }
 
-/// Prints the verification notices: why sending is paused, and any warnings. The full-screen UI
-/// would keep these on the screen.
+/// Prints the verification notices, which are the reason why sending is paused and any warnings.
+/// These are the notices that the full-screen UI keeps on the screen.
 async fn print_verification_notices(client: &Client, to: &Recipient) {
     for notice in verification::summary(client, to).await.unwrap_or_default().notices {
         eprintln!("synod: {}", sanitize(&notice));

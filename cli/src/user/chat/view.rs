@@ -18,7 +18,8 @@ use crate::user::verification::VerificationSummary;
 
 /// Rows that do not show messages: the header, the footer and the input line.
 const RESERVED_ROWS: usize = 3;
-/// Conversations with new messages that are named in the footer. `/list` shows all of them.
+/// The maximum number of conversations with new messages that the footer names. `/list` shows all
+/// of them.
 const FOOTER_CONVERSATIONS_MAX: usize = 4;
 /// Width of the time prefix `12:34 `, and the indent of continuation lines.
 const INDENT: usize = 6;
@@ -32,7 +33,7 @@ pub(super) struct UiState {
     pub(super) pane: Pane,
     /// New messages in other conversations, by conversation name.
     pub(super) new_messages: BTreeMap<String, usize>,
-    /// The cluster's count over all conversations, once it is known.
+    /// The cluster's count of unread messages over all conversations, once it is known.
     pub(super) unread_total: Option<UnreadTotal>,
     /// Temporary lines, such as an error or a command's output.
     pub(super) notice: Vec<String>,
