@@ -71,7 +71,7 @@ pub fn encrypt(key: &BackupKey, user: &UserId, id: String, content: &impl Messag
     Entry { id, data }
 }
 
-/// Returns the entry for the identity of `owner` in the backup of `user`.
+/// Encrypts the identity of `owner` as an entry for the key backup of `user`.
 pub fn encrypt_identity(
     key: &BackupKey,
     user: &UserId,

@@ -26,9 +26,11 @@ pub(crate) const CREATED_AT_MAX: u64 = (1 << 52) - 1;
 /// A grant is encrypted in two layers. The outer layer is encrypted in the same way as a backup
 /// entry, and uses this string as the entry id.
 const GRANT_ENTRY_ID: &str = "grant";
-/// The HPKE info string for a grant's inner layer.
+/// A grant is the user's identity, encrypted in two layers for a device that is being approved.
+/// This is the HPKE info string for the inner layer.
 const GRANT_INFO: &[u8] = b"synod device approval v2 grant";
-/// The length of an X25519 public key, with which the inner layer begins.
+/// The length of an X25519 public key. The inner layer of a grant's encryption begins with such a
+/// key.
 const KEM_OUTPUT_BYTES: usize = 32;
 
 /// The public part of a user's identity. If a user has several identities, the current one is the
@@ -125,8 +127,9 @@ impl ApprovalSecrets {
         pair.expect("any 32 bytes give an X25519 key")
     }
 
-    /// Adds to `extension` the fields that another device needs in order to make a grant for this
-    /// device.
+    /// Adds to `extension` the fields that another device needs in order to approve this device.
+    /// The other device uses them to make a grant, which is the user's identity key encrypted for
+    /// this device.
     pub(crate) fn publish(&self, extension: CrossSigning) -> CrossSigning {
         let key = self.key_pair().public;
         CrossSigning {

@@ -33,12 +33,12 @@ pub trait SecretSource: Send {
     /// Any error. The next `take_changes` then fails, and the keyring must be dropped.
     fn load(&self, conversation: ConversationId) -> Result<Vec<Secret>, KeysError>;
 
-    /// Returns whether the conversation has a secret of this name. The keyring asks this to find
-    /// out whether a message has been shown before.
+    /// Returns whether the conversation has a secret of this name. The keyring uses this to look
+    /// for a marker, which is a secret that records that a message has been shown before.
     ///
-    /// A driver that cannot read its store synchronously may return false. It must then do the
-    /// check itself: for each decrypted message, it looks up the names of the message's markers,
-    /// and hides the message if one of them is stored.
+    /// A driver that cannot read its store synchronously may return false. The driver must then do
+    /// the check itself. For each decrypted message, it looks up the names of the message's
+    /// markers, and hides the message if any of the markers is stored.
     ///
     /// # Errors
     /// As for [`SecretSource::load`].

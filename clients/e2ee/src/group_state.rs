@@ -124,8 +124,10 @@ impl MlsGroupState {
         }
     }
 
-    /// Records the signature keys in the current MLS tree. Any other device that was not in the
-    /// previous tree is queued, so that it is later announced to the user as a new device.
+    /// Records the signature keys in the current MLS tree.
+    ///
+    /// Each device that was not in the previous tree, except this one, is queued to be announced to
+    /// the user as a new device.
     fn record_tree(&mut self) {
         let devices = self.devices();
         if devices.is_empty() {
@@ -164,8 +166,9 @@ impl MlsGroupState {
     /// conversation's security. It keeps these protections:
     ///
     /// - If the conversation was encrypted, encryption counts as requested from now on.
-    /// - Plaintext after the conversation's first handshake stays hidden.
-    /// - New devices are still announced.
+    /// - The device remembers the seq at which encryption began. It keeps hiding plaintext messages
+    ///   from that seq on, because only a node can have written them.
+    /// - The user is still told about devices that have newly joined the conversation.
     pub(crate) fn discard_history(&mut self) {
         self.delete_group();
         self.drop_retired(u64::MAX);
@@ -565,10 +568,10 @@ impl MlsGroupState {
         }
     }
 
-    /// Returns whether the group is small enough that the device fetches every member's key
-    /// packages before each commit.
+    /// Returns whether the group counts as small.
     ///
-    /// The commit can then remove the devices that have signed out. In larger groups each leaf is
+    /// In a small group, the device fetches every member's key packages before each commit. The
+    /// commit can then remove the devices that have signed out. In a larger group, each leaf is
     /// verified only once.
     pub(crate) fn is_small(&self) -> bool {
         self.metadata.members.len() <= SMALL_GROUP_MEMBERS_MAX
@@ -683,8 +686,9 @@ impl MlsGroupState {
         self.delete_group();
     }
 
-    /// Leaves the MLS group if this device's copy has not reached `epoch`, so that the device joins
-    /// again.
+    /// Leaves the MLS group if this device's copy of the group is still in an epoch before `epoch`.
+    /// The device then joins the group again. Does nothing while one of the device's handshakes is
+    /// pending.
     pub(crate) fn leave_if_before(&mut self, epoch: u64) {
         let is_behind = self.group.as_ref().is_some_and(|group| group.epoch() < epoch);
         if is_behind && !self.has_pending_handshake() {
@@ -732,9 +736,9 @@ impl MlsGroupState {
     ///
     /// - The pending handshake is also of `epoch`. The cluster has then accepted the other
     ///   handshake in its place.
-    /// - The pending handshake is of an earlier epoch, and the other handshake has failed to prove
-    ///   that it was accepted. This device then cannot follow the group, whether or not its own
-    ///   handshake was accepted.
+    /// - The pending handshake is of an earlier epoch. `Keyring::infer_acceptance` has already
+    ///   found that the other handshake is not valid under the keys that the pending one creates.
+    ///   This device then cannot follow the group, whether or not its own handshake was accepted.
     fn supersede_pending_handshake(&mut self, epoch: u64) -> Result<(), KeysError> {
         let pending = self.metadata.pending_handshake.as_mut();
         let Some(pending) = pending.filter(|it| !it.superseded && it.epoch <= epoch) else {
@@ -958,12 +962,14 @@ impl MlsGroupState {
             }
         };
         if epoch > group.epoch() {
-            // The message is from a later epoch, so this device has missed handshakes: they were
-            // skipped, or expired while it was offline. The device must leave the group and join
-            // again.
+            // The message claims a later epoch than this device has reached.
             //
-            // The exception is a device with a pending commit. That commit may have been accepted
-            // and this message may be invalid, so wait for the response to the commit instead.
+            // Normally this means that the device has missed handshakes, which were either skipped
+            // or expired while it was offline. The device must then leave the group and join again.
+            //
+            // If the device has a pending commit, there is another explanation: the cluster has
+            // accepted that commit, and this message is merely invalid. In that case, stay in the
+            // group and wait for the response to the commit.
             if self.undecided_epoch().is_none() {
                 self.leave();
             }
@@ -983,7 +989,8 @@ impl MlsGroupState {
         self.metadata.encrypted_from
     }
 
-    /// Returns a key store entry. Used for the wire form of a message that is not yet acknowledged.
+    /// Returns an entry of the key store. Such an entry holds the wire form of a message that has
+    /// not been acknowledged yet.
     pub(crate) fn entry(&self, name: &str) -> Option<Vec<u8>> {
         self.key_store.entry(name)
     }

@@ -269,9 +269,10 @@ impl Keyring {
         self.groups.get_mut(id).apply_membership_change(users, are_members, change);
         let own = self.device.identity().user.as_str();
         if are_members && users.iter().any(|user| user == own) {
-            // This device's own user was added to the group. If the device has keys for the group,
-            // or gave up after a refusal from the cluster, that was during an earlier membership.
-            // So check the epoch again, and retry.
+            // This device's own user was added to the group. The device may still have keys for the
+            // group, or may have given up after a refusal from the cluster. Either would date from
+            // an earlier membership. So check the epoch again, and retry if the device had given
+            // up.
             self.check_epoch(id);
             if self.has_given_up(id) {
                 self.work(id).retry_now();

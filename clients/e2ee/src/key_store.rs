@@ -69,7 +69,8 @@ impl KeyStore {
         self.read(|values| values.keys().filter_map(rest).collect())
     }
 
-    /// Removes the client's entries that start with `prefix`.
+    /// Removes the entries whose names start with `prefix`. This applies to the client's own
+    /// entries, not to the OpenMLS values.
     pub(crate) fn remove_entries_under(&mut self, prefix: &str) {
         self.archive(prefix, SecretMap::new());
     }

@@ -46,7 +46,8 @@ const PLAINTEXT_MARKER: &[u8] = b"";
 pub struct SecretChange {
     /// The conversation, or `None` for a secret of the device.
     pub conversation: Option<ConversationId>,
-    /// Unique within the conversation or the device. Any bytes.
+    /// The secret's name, which may be any bytes. It is unique among the secrets of the
+    /// conversation, or among those of the device if `conversation` is `None`.
     pub name: Vec<u8>,
     /// `None` if the secret was deleted.
     pub value: Option<Vec<u8>>,
@@ -57,15 +58,17 @@ pub struct SecretChange {
 pub enum HandshakeRefusal {
     /// Another handshake was accepted for the same epoch.
     StaleEpoch,
-    /// A member was removed. The handshake must reflect the members as of this change number.
+    /// A member was removed. The value is a change number, and the handshake must reflect the
+    /// conversation's members as of that change.
     StaleMembers(u64),
     /// This device is not allowed to make the change.
     Permanent(EncryptionRefusal),
 }
 
 impl HandshakeRefusal {
-    /// Classifies the error `problem` with which a node refused a handshake. `expected` is the
-    /// error's field of that name, which holds the change number for `stale_members`.
+    /// Classifies the error `problem` with which a node refused a handshake. The argument
+    /// `expected` is the error's `expected` field. For the code `stale_members`, it holds a change
+    /// number.
     pub fn of(problem: EncryptionRefusal, expected: u64) -> HandshakeRefusal {
         match problem.code.as_str() {
             "stale_epoch" => HandshakeRefusal::StaleEpoch,
@@ -87,8 +90,8 @@ pub struct Keyring {
     /// warning after the next lookup of that user's key packages.
     pub(crate) newly_warned: BTreeSet<UserId>,
     pub(crate) lookups: LookupSchedule,
-    /// Conversations that have had a message or handshake which has not been reported to `lookups`
-    /// yet.
+    /// The conversations in which a message or handshake has occurred, and which have not been
+    /// reported to `lookups` since.
     pub(crate) active: BTreeSet<ConversationId>,
     pub(crate) groups: GroupCache,
     /// Records of which messages were shown, kept here until they are stored. They prevent a
@@ -183,8 +186,9 @@ impl Keyring {
             return self.is_encrypted(id) == Some(true) && group.refusal().is_none();
         }
         // A device that has joined by a Welcome does not fetch the member list until it first sends
-        // a message. Until then, every other leaf looks as if it belonged to a non-member. Such
-        // leaves do not count as unfinished work, so they do not cause the group to be loaded.
+        // a message. Until then, every other leaf would seem to belong to a non-member and to need
+        // removing. So look for such leaves only if the members are known. Otherwise the group
+        // would count as unfinished, and be loaded for nothing.
         let has_leaves_to_remove =
             group.knows_members() && !group.non_member_leaves(&self.device).is_empty();
         group.has_pending_handshake() || has_leaves_to_remove || self.lookups.is_paused(id)
@@ -243,9 +247,10 @@ impl Keyring {
         for (name, value) in self.device.key_store.take_changes() {
             changes.push(SecretChange { conversation: None, name, value });
         }
-        // Do not evict the conversations that the keyring works on by itself, for example to retry
-        // a request. In the browser, the driver reads a conversation's secrets only before a call
-        // that passes its id. The keyring could therefore not load these conversations again.
+        // Evict loaded conversations from memory, except those that the keyring still has to work
+        // on by itself, for example to retry a request. The keyring could not load those again: in
+        // the browser, the driver supplies a conversation's secrets only before a call that passes
+        // the conversation's id.
         self.groups.evict(|id| {
             self.pending_work.contains_key(&id)
                 || self.unsent_handshakes.contains(&id)
@@ -266,8 +271,10 @@ impl Keyring {
         self.device.key_store.put_entry(name, value);
     }
 
-    /// Starts tracking a conversation to which a message is about to be sent. `to` is ignored
-    /// unless the conversation id `id` is derived from it.
+    /// Starts tracking a conversation to which a message is about to be sent.
+    ///
+    /// `to` is recorded as the conversation's recipient, but only if it really addresses the
+    /// conversation `id`.
     pub fn track(&mut self, id: ConversationId, to: &SendTarget) {
         // Avoid a store write in the common case that the recipient is already known.
         let is_known = self.groups.get(id).recipient().as_ref() == Some(to);
@@ -308,11 +315,13 @@ impl Keyring {
         self.groups.get(id).refusal().cloned()
     }
 
-    /// Withdraws a request for encryption, and returns true. Returns false if the conversation has
-    /// been encrypted, which is permanent. A handshake that was already sent may still succeed.
+    /// Withdraws a request for encryption, and returns true. Returns false if the conversation is
+    /// already encrypted, because encryption is permanent. A handshake that was already sent may
+    /// still succeed.
     ///
-    /// Only the user or the application may ask for this. The driver must first fail the messages
-    /// that wait in the outbox, since they were written to be encrypted.
+    /// Call this only when the user or the application asks for it. Before the call, the driver
+    /// must fail the messages that are waiting in the outbox, because they were meant to be sent
+    /// encrypted.
     pub fn cancel_encryption(&mut self, id: ConversationId) -> bool {
         self.work(id).retry_now();
         self.groups.get_mut(id).cancel_encryption()
@@ -455,7 +464,8 @@ impl Keyring {
         self.schedule(id);
     }
 
-    /// Drops the ciphertext of a completed send and returns it, if the message was encrypted.
+    /// Removes the stored ciphertext of a completed send, and returns that ciphertext. Returns
+    /// `None` if the message was not encrypted.
     pub fn finish_send(
         &mut self,
         id: ConversationId,
@@ -524,8 +534,11 @@ impl Keyring {
         if self.is_handshake_pending(id, message_id) { self.accept_handshake(id) } else { Ok(()) }
     }
 
-    /// Treats the pending handshake as accepted if `entry` proves that the cluster has accepted it.
-    /// `entry` is another device's commit or message of `epoch`.
+    /// Treats this device's pending handshake as accepted if `entry` proves that the cluster has
+    /// accepted it.
+    ///
+    /// `entry` is a commit or a message that another device sent in `epoch`. It is proof if it is
+    /// valid under the keys that the pending handshake creates.
     pub(crate) fn infer_acceptance(
         &mut self,
         id: ConversationId,

@@ -21,8 +21,8 @@ pub(crate) fn check_welcome_info(info: &VerifiableGroupInfo) -> Result<(), KeysE
     proto::mls::check_welcome_info(&bytes).map_err(KeysError::invalid_input)
 }
 
-/// Fails if `packages`, a number of key packages, is more than all members of the largest encrypted
-/// group can have together.
+/// Fails if there are too many key packages for one encrypted group. `packages` is their number.
+/// The limit is the maximum number of members times the maximum number of devices per member.
 pub(crate) fn check_roster(packages: usize) -> Result<(), KeysError> {
     if packages > ENCRYPTED_MEMBERS_MAX * DEVICES_MAX {
         return Err(KeysError::invalid_input("the members have more devices than a group can"));

@@ -68,7 +68,10 @@ impl LookupSchedule {
         lookup.repeats = lookup.in_flight;
     }
 
-    /// Handles a message or handshake in a verified conversation with `user`.
+    /// Called when a message or handshake occurs in a verified conversation with `user`.
+    ///
+    /// If a lookup of the user is pending, it is brought forward. Otherwise a new lookup is
+    /// requested, unless the last one finished within `REFRESH_INTERVAL`.
     pub(crate) fn on_activity(&mut self, now: Duration, user: &UserId) {
         let last = self.finished_at.get(user).copied();
         if let Some(lookup) = self.pending.get_mut(user) {
@@ -115,12 +118,16 @@ impl LookupSchedule {
         self.pending.get(user).map(|it| it.paused.keys().copied().collect()).unwrap_or_default()
     }
 
-    /// Whether the conversation waits for a lookup of any user.
+    /// Whether sending in conversation `id` is paused until a pending lookup of some user has
+    /// ended.
     pub(crate) fn is_paused(&self, id: ConversationId) -> bool {
         self.pending.values().any(|lookup| lookup.paused.contains_key(&id))
     }
 
-    /// Ends a lookup, and schedules the next if it failed or conversations are still `paused`.
+    /// Records that a lookup of `user` has ended.
+    ///
+    /// Another lookup is scheduled if this one failed, if a repeat was requested, or if sending is
+    /// still paused in some conversations (those in `paused`).
     pub(crate) fn finish(
         &mut self,
         now: Duration,
@@ -144,7 +151,8 @@ impl LookupSchedule {
         self.finished_at.contains_key(user)
     }
 
-    /// Whether the conversation was still paused after a lookup of `user`.
+    /// Whether sending in conversation `id` is still paused by an unapproved device of `user`,
+    /// although that user's approved devices have been looked up since the pause began.
     pub(crate) fn is_pause_confirmed(&self, user: &UserId, id: ConversationId) -> bool {
         self.pending.get(user).is_some_and(|lookup| lookup.paused.get(&id) == Some(&true))
     }

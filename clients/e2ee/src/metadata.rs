@@ -44,8 +44,11 @@ pub(crate) struct PendingHandshake {
     pub(crate) message_id: String,
     /// Whether the cluster's response to this handshake no longer matters.
     ///
-    /// That is the case once another device's handshake has ended this handshake's epoch, or has
-    /// ended a later epoch that this device cannot follow.
+    /// This is set when another device's handshake arrives, in two cases:
+    ///
+    /// - The other handshake is for the same epoch. The cluster accepted it instead of this one.
+    /// - The other handshake is for a later epoch, and is not valid under the keys that this one
+    ///   creates. The group has then moved on to keys that this device does not have.
     pub(crate) superseded: bool,
 }
 
@@ -76,11 +79,11 @@ impl RetiredGroup {
 /// has a package that could open it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UsedWelcomes {
-    /// Version 0.2 did not record Welcomes, so a Welcome to any epoch up to this one may already
-    /// have been used.
+    /// The highest epoch for which a Welcome may have been used without being recorded. Version 0.2
+    /// did not record the Welcomes that it used.
     pub(crate) unrecorded_until: u64,
-    /// For each used Welcome: the device's count of key packages at the time, and the authenticator
-    /// of the Welcome's epoch.
+    /// One pair for each Welcome that the device has used. The pair holds the number of key
+    /// packages that the device had created by then, and the authenticator of the Welcome's epoch.
     used: Vec<(u64, String)>,
 }
 
@@ -117,9 +120,9 @@ pub(crate) struct GroupMetadata {
     pub(crate) membership: MembershipState,
     /// The first epoch whose messages this device can read.
     pub(crate) since: u64,
-    /// The epoch in which the current group was created.
+    /// The epoch in which the current MLS group was created.
     pub(crate) base: u64,
-    /// If the MLS group of the conversation's latest epoch is invalid, this is that epoch. This
+    /// Set to the conversation's latest epoch if the MLS group of that epoch is invalid. This
     /// device must then reset the group instead of joining it.
     pub(crate) reset_in: Option<u64>,
     pub(crate) retired: Vec<RetiredGroup>,
@@ -152,8 +155,8 @@ pub(crate) struct GroupMetadata {
     /// 0.2.
     pub(crate) welcomes: Option<UsedWelcomes>,
     pub(crate) recipient: Option<StoredRecipient>,
-    /// The devices that were added to the MLS group, but not yet announced as new. To announce a
-    /// device, this device lists it in the body that it stores for a handshake message.
+    /// The devices that were added to the MLS group, but have not been announced as new yet. This
+    /// device announces them by listing them in the body that it stores for a handshake message.
     pub(crate) unannounced: Vec<NewDevice>,
 }
 
@@ -192,7 +195,8 @@ impl GroupMetadata {
         matches!(self.recipient, Some(StoredRecipient::Group(_)))
     }
 
-    /// Adds (`are_members`) or removes `users`, unless change number `change` is already known.
+    /// Applies the membership change with the number `change`. Adds `users` if `are_members` is
+    /// true, and removes them otherwise. Does nothing if that change is already known.
     pub(crate) fn apply_membership_change(
         &mut self,
         users: &[String],

@@ -39,8 +39,8 @@ type PieceHash = [u8; HASH_BYTES];
 pub(crate) struct StoredPieces(BTreeMap<Vec<u8>, BTreeSet<PieceHash>>);
 
 impl StoredPieces {
-    /// Reassembles the values that are stored in `rows`. A row that is not part of a split value is
-    /// a whole value, whatever its size.
+    /// Reassembles the values that are stored in `rows`. A value that was split into pieces is
+    /// joined again. Any other row is taken as a whole value, however large it is.
     pub(crate) fn join(rows: &SecretMap) -> Result<(SecretMap, StoredPieces), KeysError> {
         let mut values = SecretMap::new();
         let mut stored = StoredPieces::default();

@@ -92,7 +92,7 @@ pub enum KeyResponse {
     Devices(DeviceList),
     /// The members of a conversation.
     Roster {
-        /// The user or group whose members these are.
+        /// The user or group that the conversation is with.
         recipient: SendTarget,
         /// All members.
         members: BTreeSet<UserId>,
@@ -122,8 +122,9 @@ pub(crate) struct PendingKeyWork {
     pub(crate) users_to_add: BTreeSet<UserId>,
     /// The users in `users_to_add` who were already members when the last request was sent.
     ///
-    /// The response is only sure to contain the key packages of these users. So these are the only
-    /// users who are sure to be added by the commit that the device makes from the response.
+    /// The device builds a commit from the key packages in the response. The response may lack the
+    /// packages of users who became members after the request was sent. So only the users in this
+    /// set are sure to be added by that commit.
     pub(crate) users_in_request: BTreeSet<UserId>,
     /// Users who have a leaf that must be checked. The leaf must be removed if the next roster
     /// response has no key package for it.
@@ -138,7 +139,8 @@ pub(crate) struct PendingKeyWork {
     /// refuse every attempt.
     pub(crate) is_dormant: bool,
     in_flight: bool,
-    /// The latest membership change known when the request was sent.
+    /// The latest membership change that was known when the request was sent. If there is a later
+    /// one by the time that the response arrives, the response may be stale.
     change_at_request: u64,
     attempts: u32,
     not_before: Duration,
@@ -153,7 +155,9 @@ impl PendingKeyWork {
         self.is_dormant = false;
     }
 
-    /// Clears the work that this device's accepted handshake has done.
+    /// Called when the cluster has accepted this device's handshake. Clears the pending work,
+    /// except for users who still have to be added because the handshake may not have included
+    /// them.
     pub(crate) fn complete(&mut self) {
         *self = PendingKeyWork {
             users_to_add: &self.users_to_add - &self.users_in_request,
@@ -393,8 +397,9 @@ impl Keyring {
         let device = &self.device;
         work.needs_epoch_check = false;
         match (response, state.membership()) {
-            // The device knows that the conversation is encrypted, so the response `NotEncrypted`
-            // means that this user has lost access to it.
+            // In the state `NotJoined`, the device knows that the conversation is encrypted. The
+            // response `NotEncrypted` then means that this user has lost access to the
+            // conversation.
             (KeyResponse::NotEncrypted, MembershipState::NotJoined)
             | (KeyResponse::Refused | KeyResponse::Gone(_), _) => work.give_up(now),
             (KeyResponse::NotEncrypted, _) => state.set_encrypted(false),

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use crate::Keyring;
 
 const REVIEW_ENTRY: &str = "review";
-/// A review that makes commits pauses while this many conversations have key work in progress. This
-/// bounds memory use, because such conversations cannot be evicted.
+/// A review that makes MLS commits is paused while this many conversations have key work in
+/// progress. Such conversations cannot be evicted from memory, so the limit bounds memory use.
 const BUSY_CONVERSATIONS_MAX: usize = 8;
 
 /// A review in progress.
@@ -24,7 +24,7 @@ const BUSY_CONVERSATIONS_MAX: usize = 8;
 pub struct Review {
     /// The conversation that was visited last; `None` at the start.
     pub after: Option<ConversationId>,
-    /// Whether each MLS group gets a commit.
+    /// Whether the review makes a commit in every MLS group that it visits.
     pub commits: bool,
 }
 
@@ -44,16 +44,17 @@ impl Keyring {
         self.store_review(Review { after: None, commits });
     }
 
-    /// Starts a review that makes a commit in every MLS group.
+    /// Starts a review (a pass over all stored conversations) that makes a commit in every MLS
+    /// group.
     pub(crate) fn start_commits(&mut self) {
         self.store_review(Review { after: None, commits: true });
     }
 
-    /// Returns the review in progress, if it can visit another conversation now.
+    /// Returns the review in progress, provided that it is ready to visit another conversation now.
     ///
-    /// The driver then looks up the next conversation that has stored secrets, in a fixed order of
-    /// its choice, and calls [`Keyring::review`]. The driver may skip conversations that it knows
-    /// to be unaffected.
+    /// If this returns a review, the driver must find the next conversation that has stored
+    /// secrets, and pass it to [`Keyring::review`]. The driver may go through the conversations in
+    /// any fixed order, and may skip those that it knows to be unaffected.
     pub fn due_review(&self) -> Option<Review> {
         let busy = || self.pending_work.values().filter(|work| !work.given_up).count();
         self.stored_review().filter(|review| !review.commits || busy() < BUSY_CONVERSATIONS_MAX)

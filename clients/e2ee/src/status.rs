@@ -256,7 +256,8 @@ fn sanitize_message(message: &mut frames::Message) {
     let Some(sealed) = body.sealed.take() else { return };
     let client_timestamp = std::mem::take(&mut body.client_timestamp);
     let what = match sealed.content {
-        // A valid MLS message is longer than the one-byte status marker.
+        // A status marker is one byte long, and every valid MLS message is longer. So a longer
+        // payload cannot be mistaken for a marker, and is kept.
         Some(Content::Message(bytes)) if bytes.len() > 1 => Some(Content::Message(bytes)),
         Some(Content::Handshake(handshake)) => Some(Content::Handshake(handshake)),
         _ => Some(Content::Message(Bytes::from_static(reason_code(

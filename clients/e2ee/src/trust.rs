@@ -80,7 +80,8 @@ struct StoredTrust {
     identity: Option<OwnIdentity>,
     is_identity_uploaded: bool,
     approval_code: [u8; ApprovalCode::BYTES],
-    /// The seed of the key to which grants are encrypted. Version 0.2 had none.
+    /// The seed of this device's key pair for approvals. Another device encrypts a grant (the
+    /// user's identity key) to that key pair. It is `None` in data from version 0.2.
     approval_seed: Option<[u8; 32]>,
     /// The user's devices as they were last listed, each with the identity that has signed it.
     own_devices: Option<Vec<(DeviceId, Option<PublicIdentity>)>>,
@@ -131,8 +132,8 @@ impl TrustStore {
             saved_revision: 0,
         };
         if trust.stored.approval_seed.is_none() {
-            // There is no approval seed, so any stored grants are from version 0.2. Withdraw them,
-            // because such a grant can be decrypted with the approval code alone.
+            // A store without an approval seed was written by version 0.2. Withdraw any grants in
+            // it, because a grant of that version can be decrypted with the approval code alone.
             trust.stored.grants.clear();
             trust.renew_approval_secrets();
         }
@@ -454,8 +455,9 @@ impl TrustStore {
 
     /// Records an unapproved device. Returns whether that changed the warnings.
     pub(crate) fn warn(&mut self, user: &UserId, leaf: DeviceKey) -> bool {
-        // Do not warn about a contact without a trusted identity key. A verification made by
-        // version 0.1 has no such key, so none of the contact's devices could count as approved.
+        // Do not warn about a contact who has no trusted identity key. This happens if version 0.1
+        // made the verification. Without the key, none of the contact's devices could count as
+        // approved, so all of them would cause warnings.
         if *user != self.user && self.trusted_key(user).is_none() {
             return false;
         }
@@ -463,12 +465,12 @@ impl TrustStore {
         if warnings.contains(&leaf) {
             return false;
         }
-        // When the limit is reached, the last warning stands for all further devices. Its key is
-        // empty, so no approval can end that warning.
+        // When the list of warnings is full, its last warning stands for all further devices. That
+        // warning gets an empty key, so no approval can ever remove it.
         //
-        // Without this, a node could fill the list with approved devices while it hides their
-        // approvals, add a device of its own, and then reveal the approvals. No warning would be
-        // left for the node's device.
+        // Simply dropping further warnings would allow an attack. A node could hide the approvals
+        // of genuine devices until their warnings fill the list, add a device of its own, and then
+        // reveal the approvals. No warning would be left, not even for the node's device.
         match warnings.get_mut(WARNINGS_MAX - 1) {
             None => warnings.push(leaf),
             Some(last) if last.key.is_empty() => return false,
@@ -513,10 +515,11 @@ impl TrustStore {
         own.chain(contacts).collect()
     }
 
-    /// Merges the key backup's entry for `user` into this store. The entry's version is adopted
-    /// unless it is older than the local one.
+    /// Merges the key backup's entry for `user` into this store. The entry replaces the local
+    /// version of that contact, unless the local version is newer.
     ///
-    /// Existing warnings are kept, because a node controls when this device sees the entry.
+    /// Existing warnings are kept. A node controls when this device sees the entry, so it could
+    /// otherwise use the entry to clear a warning.
     pub fn merge_entry(&mut self, user: &UserId, entry: &BackedUpIdentity) {
         if *user == self.user {
             return self.merge_own_entry(entry);

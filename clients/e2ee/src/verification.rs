@@ -97,8 +97,8 @@ impl Keyring {
     /// If any verification state may have changed since the last call, returns the current
     /// warnings. Otherwise returns `None`.
     pub fn take_trust_change(&mut self) -> Option<Vec<NewDevice>> {
-        // Hold back the change while there is a new warning whose user has not been looked up yet.
-        // Most new devices turn out to be approved in that lookup.
+        // After a new warning about a user's device, do not report the change until that user's
+        // devices have been looked up. The lookup shows most new devices to be approved.
         let has_changed =
             self.newly_warned.is_empty() && std::mem::take(&mut self.has_trust_changed);
         (has_changed && self.trust.has_contacts()).then(|| self.trust.warnings())
@@ -185,7 +185,7 @@ impl Keyring {
     }
 
     /// Records in the conversation's metadata which of its users have warnings. Call this before
-    /// the conversation's members or leaves change.
+    /// changing the conversation's members or the leaves of its MLS tree.
     pub(crate) fn remember_warnings(&mut self, id: ConversationId) {
         if self.trust.warnings().is_empty() {
             return;
@@ -327,8 +327,8 @@ impl Keyring {
             // would help.
             if is_paused && !self.groups.get(id).has_left(&self.device) {
                 if !self.lookups.is_paused(id) {
-                    // Access the group mutably, which marks it as changed. The pause is then stored
-                    // as unfinished work.
+                    // The result is not needed: accessing the group mutably marks it as changed.
+                    // The group is then stored again, with the pause recorded as unfinished work.
                     self.groups.get_mut(id);
                 }
                 self.lookups.on_paused(&user, id);

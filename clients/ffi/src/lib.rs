@@ -10,7 +10,7 @@ mod subscriptions;
 
 uniffi::setup_scaffolding!("synod");
 
-/// The records, and the wrappers of the objects.
+/// The generated API: the record types, and a wrapper for each object of the Rust client.
 #[allow(clippy::let_and_return, clippy::let_unit_value, reason = "generated code is uniform")]
 mod api {
     use std::result::Result;

@@ -59,7 +59,7 @@ pub(crate) fn is_consistent_frame(
         ServerFrame::Deliver(deliver) => deliver.messages.iter().all(is_consistent),
         ServerFrame::HistoryPage(page) => {
             // Check the page's own conversation id only if the page reports expired messages. The
-            // client uses that id for nothing but telling in which conversation they have expired.
+            // client uses that id only to know in which conversation the messages have expired.
             (page.expired == 0 || is_requested(&page.conversation))
                 && page
                     .messages
@@ -99,8 +99,8 @@ pub(crate) fn check_group(
     check_id(group_conversation(group), conversation, requested)
 }
 
-/// Checks an entry of the conversation list, and removes any content that only a node can have
-/// written.
+/// Checks an entry of the conversation list, and removes content that a node must have forged. That
+/// is the name of a direct conversation, and a plaintext last message in an encrypted conversation.
 pub(crate) fn check_entry(
     entry: &mut Conversation,
     me: &UserId,
@@ -127,8 +127,8 @@ pub(crate) fn check_entry(
     Ok(())
 }
 
-/// Checks the messages of a thread or a search in the same way as the last message of a
-/// conversation list entry.
+/// Checks the messages of a thread or of search results. Each message gets the same checks as the
+/// last message of a conversation list entry; see `check_message`.
 pub(crate) fn check_batches(
     batches: &mut [MessageBatch],
     me: &UserId,
@@ -147,8 +147,8 @@ fn check_message(
     let group = message.group_id.as_deref().unwrap_or_default();
     let named = named_conversation(me, &message.sender_id, receiver, group);
     let id = check_id(named, &message.conversation_id, requested)?;
-    // Applications edit and delete by the canonical id. It contains the conversation's id, so check
-    // that copy too.
+    // The message's canonical id contains a second copy of the conversation's id. Check that copy
+    // too, because applications use the canonical id to edit and delete the message.
     check_id(Some(id), message.canonical_id.split('-').next().unwrap_or_default(), None)?;
     // A node needs no keys to flag a message as encrypted or deleted. Clear the content of such a
     // message, so that a node cannot use either flag to bypass the checks for plaintext.

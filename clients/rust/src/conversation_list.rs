@@ -55,11 +55,12 @@ impl Client {
         self.fetch_entries(&page_path(filter, after, limit)).await
     }
 
-    /// Returns at most `limit` (up to 100) list entries that changed or were `removed` since an
-    /// earlier page was read, in no particular order. `token` is the token of that earlier page.
+    /// Returns the list entries that changed or were `removed` since an earlier page was read.
+    /// `token` is the token of that earlier page.
     ///
-    /// While `next_after` is set, ask again with the new `token`. The error has the code
-    /// `cursor_expired` if the token is too old.
+    /// The result has at most `limit` entries (up to 100), in no particular order. While its
+    /// `next_after` is set, ask again with its new `token`. If the token is too old, the call fails
+    /// with the code `cursor_expired`.
     pub async fn conversation_changes(
         &self,
         token: &str,

@@ -101,8 +101,11 @@ pub(crate) struct Core {
     /// The latest resume token, which is sent in the next `Hello`. An empty token asks the node to
     /// issue one.
     resume_token: String,
-    /// The connection that has received a `CaughtUp` frame which is not yet reported to the
-    /// application. The report is held back while received messages wait for earlier, missing ones.
+    /// The connection on which a `CaughtUp` frame has arrived that is not yet reported to the
+    /// application.
+    ///
+    /// The report is held back as long as some received messages are waiting for earlier messages
+    /// that are missing.
     pending_caught_up: Option<ConnectionId>,
     watched: WatchList,
     jitter: Jitter,

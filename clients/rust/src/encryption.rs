@@ -179,8 +179,8 @@ impl Client {
         result.await.map_err(|_| RequestError::Stopped)
     }
 
-    /// Waits until `records` and all changes to the keys are durable. The inbox then gets `events`.
-    /// The client must have a store.
+    /// Waits until `records` and all changes to the keys are durable. Once they are, `events` are
+    /// passed to the application's inbox. The client must have a store.
     pub(crate) async fn commit(
         &self,
         records: Vec<Record>,
@@ -213,8 +213,8 @@ impl Client {
         if let (Some(up_to), Ok(conversation)) =
             (entry.cleared_up_to, entry.conversation_id.0.parse())
         {
-            // This fails if the client has stopped. The messages are then discarded the next time
-            // the client fetches this entry.
+            // Sending fails only if the client has stopped. In that case, the cleared messages are
+            // discarded the next time the client fetches this entry.
             let _ = self.commands.send(Command::DiscardCleared { conversation, up_to }).await;
         }
         if entry.encrypted
@@ -235,7 +235,8 @@ impl Client {
     /// If the group is encrypted, gives its keys to the devices of the newly added members `users`.
     pub(crate) async fn share_keys(&self, conversation: ConversationId, users: &[UserId]) {
         let command = KeysCommand::AddMembers { conversation, users: users.to_vec() };
-        // If the client has stopped, the new devices join by themselves.
+        // Sending the command fails if the client has stopped. The devices of the new members then
+        // join the MLS group by themselves.
         let _ = self.commands.send(Command::Keys(command)).await;
     }
 

@@ -84,7 +84,8 @@ impl SendError {
     /// Returns whether and when to send the message again, with the same message id.
     pub fn retry(&self) -> Retry {
         match self {
-            // The client retries a pending message by itself.
+            // The application must not send a `Pending` message again, because the client retries
+            // it by itself.
             SendError::Refused(_) | SendError::Stopped | SendError::Pending => Retry::Never,
             SendError::Unavailable(problem) => retry_after(problem),
             SendError::Unreachable | SendError::Unknown => Retry::Same,
@@ -96,8 +97,9 @@ impl SendError {
 /// A conversation could not be encrypted, or is not encrypted yet.
 ///
 /// Once [`Client::encrypt`](crate::Client::encrypt) has been accepted, messages wait for keys
-/// instead of being sent as plaintext, even after an error. Only [`EncryptError::Refused`] and
-/// [`Client::cancel_encryption`](crate::Client::cancel_encryption) end that.
+/// instead of being sent as plaintext. They keep waiting even if the call then returns an error.
+/// They stop waiting only after [`EncryptError::Refused`], or after a call of
+/// [`Client::cancel_encryption`](crate::Client::cancel_encryption).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EncryptError {
     /// The client has no keys, because it was started without a store or with a custom connector.

@@ -146,9 +146,10 @@ pub struct SignOutRisk {
 }
 
 impl SignOutRisk {
-    /// Whether signing out may lose messages, so that the application should warn the user first.
-    /// The loss is certain only on the user's last device, since another device may still have the
-    /// messages.
+    /// Whether signing out may lose messages. If so, the application should warn the user first.
+    ///
+    /// Another device of the user may still have the messages, so the loss is certain only if this
+    /// is the user's last device.
     pub fn loses_history(&self) -> bool {
         self.not_backed_up > 0
     }

@@ -19,7 +19,8 @@ fn relation_of(message: &frames::Message) -> Option<&Relation> {
     message.body.as_ref()?.relation.as_ref().filter(|_| is_relation)
 }
 
-/// Returns the seq of the earlier message that a relation names.
+/// If `message` is a relation (an encrypted edit or reaction), returns the seq of the earlier
+/// message that it applies to.
 pub(crate) fn target_seq(message: &frames::Message) -> Option<Seq> {
     let seq = relation_of(message)?.seq;
     (1..message.seq).contains(&seq).then_some(Seq(seq))

@@ -39,8 +39,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct RestClient {
     http: Client,
     nodes: Vec<SocketAddr>,
-    /// The addresses to try, in order, once the cluster has announced some or a failover has
-    /// happened. If empty, `nodes` is used. Shared between clones.
+    /// The addresses to try, in order. The list is empty until the cluster announces addresses or a
+    /// failover happens, and `nodes` is used meanwhile. Shared between clones.
     preferred_nodes: Arc<Mutex<Vec<SocketAddr>>>,
     timeout: Duration,
 }
@@ -243,8 +243,9 @@ impl RestClient {
         let group = encode_segment(group.as_str());
         let member = encode_segment(member.as_str());
         let path = format!("/v1/groups/{group}/members/{member}");
-        // If a user leaves the group and the response is lost, the retry is refused because they
-        // are no longer a member. `request_json` reports that as an unknown outcome.
+        // Suppose that a user leaves the group and the response is lost. The retry is then refused,
+        // because the user is no longer a member. `request_json` reports such a refusal as an
+        // unknown outcome.
         self.request_json(Method::DELETE, &path, Some(access), None).await.map(drop)
     }
 
@@ -387,8 +388,10 @@ impl RestClient {
         self.execute_with_retries(request).await.0
     }
 
-    /// Tries the nodes in rounds until one gives a final response. If an earlier attempt may have
-    /// taken effect, that attempt's error is returned along with the response.
+    /// Tries the nodes in rounds until one gives a final response.
+    ///
+    /// The second value is set if an earlier attempt failed in a way that leaves its outcome
+    /// unknown, so that it may have taken effect. It holds that attempt's error.
     async fn execute_with_retries(
         &self,
         request: &RestRequest<'_>,

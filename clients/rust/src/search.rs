@@ -38,10 +38,10 @@ pub struct SearchHit {
 pub struct SearchResults {
     /// The matching messages, newest first.
     pub hits: Vec<SearchHit>,
-    /// False if the cluster did not search all of its conversations, for example while the client
-    /// is offline, or while the cluster indexes a large history.
+    /// False if the cluster did not search all the conversations that it should have. This happens,
+    /// for example, while the client is offline, or while the cluster indexes a large history.
     ///
-    /// During indexing, each repetition of the search finds more.
+    /// While the cluster is indexing, repeating the search finds more messages each time.
     pub complete: bool,
 }
 

@@ -152,7 +152,7 @@ pub enum Record {
     },
     /// Removes a message from the list of refused messages.
     RefusalDismissed {
-        /// The ticket that it had in the outbox.
+        /// The ticket that the message had in the outbox.
         ticket: u64,
     },
     /// Stores a message received from a node. It may be new, a duplicate, or a more recent version
@@ -347,7 +347,8 @@ pub struct ConversationProgress {
     pub changes_local: u64,
     /// The number of the last change whose confirmation the cluster has acknowledged.
     pub changes_confirmed: u64,
-    /// The latest delivery status of this user's messages, as `(delivered, read)`.
+    /// The delivery status of this user's messages: the seq up to which they have been delivered,
+    /// and the seq up to which they have been read.
     pub status: (Seq, Seq),
     /// The messages that a member could not decrypt. They do not count as read, even if `status`
     /// covers them.
@@ -391,7 +392,8 @@ pub struct StoredConversation {
     pub conversation: ConversationId,
     /// The latest stored message, if any.
     pub last_message: Option<frames::Message>,
-    /// The highest stored seq, or 0. It may be that of an encrypted edit or reaction.
+    /// The highest stored seq, or 0. The message with this seq may be an encrypted edit or
+    /// reaction.
     pub last_seq: Seq,
     /// This device's cursors, as the application has advanced them.
     pub cursors: Cursors,
@@ -511,8 +513,8 @@ pub trait Store: Send + 'static {
     fn has_secret(&mut self, conversation: ConversationId, name: &[u8])
     -> Result<bool, StoreError>;
 
-    /// Returns the conversation with the lowest id that has a secret. With `after`, considers only
-    /// higher ids.
+    /// Returns the lowest id among the conversations that have a stored secret. With `after`,
+    /// considers only higher ids.
     ///
     /// # Errors
     /// [`StoreError`] if the store cannot be read. The client then stops.
@@ -521,7 +523,8 @@ pub trait Store: Send + 'static {
         after: Option<ConversationId>,
     ) -> Result<Option<ConversationId>, StoreError>;
 
-    /// Returns, for each conversation, the latest message that has a chain value.
+    /// Returns, for each conversation, the latest message for which the value of the conversation's
+    /// hash chain is stored.
     ///
     /// # Errors
     /// [`StoreError`] if the store cannot be read.
@@ -540,8 +543,8 @@ pub trait Store: Send + 'static {
         limit: usize,
     ) -> Result<StoredPage, StoreError>;
 
-    /// Returns the encrypted edits and reactions that name a message from `first` to `last` as their
-    /// target, in ascending order.
+    /// Returns the encrypted edits and reactions whose target message has a seq from `first` to
+    /// `last`, in ascending order.
     ///
     /// # Errors
     /// [`StoreError`] if the store cannot be read.
@@ -648,10 +651,11 @@ fn apply_progress_record(progress: &mut ConversationProgress, record: &Record) {
     }
 }
 
-/// Returns whether a page has no gaps and reaches its expected end. That end is the seq just before
-/// `before` or, if `before` is `None`, the seq `position`.
+/// Returns whether a page of messages has no gaps and reaches its expected end. Seqs are
+/// consecutive, so a gap means a missing message.
 ///
-/// Seqs are consecutive, so a gap means a missing message.
+/// With `before`, the page must end at the seq just before it. Without `before`, the page must
+/// reach at least the seq `position`.
 fn is_complete(messages: &[frames::Message], before: Option<Seq>, position: Seq) -> bool {
     let contiguous = messages.windows(2).all(|pair| pair[0].seq + 1 == pair[1].seq);
     let reaches_end = match (before, messages.last()) {

@@ -157,7 +157,8 @@ impl ClientTask {
         }
     }
 
-    /// Sets the store, and where its commits are announced. New tickets continue after `last_ticket`.
+    /// Sets the store, and the channel `commits` on which the store's commits are announced. The
+    /// numbering of new tickets continues after `last_ticket`.
     pub(crate) fn with_store(
         mut self,
         store: Option<SharedStore>,
@@ -414,8 +415,9 @@ impl ClientTask {
                 }
                 Action::ReadHeads => {
                     self.compare_chain_heads().await;
-                    // The core may have queued more actions. Persist their records before those
-                    // actions are performed.
+                    // Handling the chain heads may have made the core change its state and queue
+                    // more actions. Write those changes to the store before this loop performs the
+                    // new actions.
                     self.persist().await;
                 }
                 Action::RefreshToken(old) => self.refreshes.push(self.connect.refresh(old)),
@@ -429,8 +431,9 @@ impl ClientTask {
         }
     }
 
-    /// Writes this iteration's records to the store. This precedes all actions, so nothing leaves
-    /// the client that the store does not reflect.
+    /// Writes the records of this loop iteration to the store. This runs before any action is
+    /// carried out, so the client never sends or reports anything that the store does not yet
+    /// reflect.
     async fn persist(&mut self) {
         // Writing the records can produce more records: when the store reports a conflicting
         // message, or when an obsolete edit or reaction is dropped from the outbox. So loop until

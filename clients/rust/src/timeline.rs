@@ -33,7 +33,8 @@ impl UnfoldedPage {
     }
 }
 
-/// Like [`Store::history`], but relations do not count towards `limit`.
+/// Like [`Store::history`], but relations (encrypted edits and reactions) do not count towards
+/// `limit`.
 pub(crate) fn page(
     store: &mut dyn Store,
     conversation: ConversationId,
@@ -70,7 +71,8 @@ pub(crate) fn page(
     Ok(UnfoldedPage { page, relations })
 }
 
-/// The stored conversations, each with the page that has its last message.
+/// The stored conversations, each with the page that has its last message. Edits and reactions have
+/// not been applied to the pages yet; `fold` does that.
 pub(crate) struct UnfoldedList(Vec<(StoredConversation, UnfoldedPage)>);
 
 impl UnfoldedList {
@@ -137,8 +139,8 @@ pub(crate) fn change(
     Ok(change.map(|change| (relation, change)))
 }
 
-/// Returns the seqs from `first` to `last` of an encrypted conversation that `user` cannot read on
-/// this device.
+/// Returns which of the seqs from `first` to `last` belong to messages that `user` cannot read on
+/// this device. The conversation is an encrypted one.
 ///
 /// Messages that are not stored count as unreadable, unless they predate the encryption.
 pub(crate) fn unreadable(

@@ -99,8 +99,10 @@ impl fmt::Debug for TokenCallback {
     }
 }
 
-/// Returns the user and the expiry of a JWT. `user` is the user that the node reported, which is
-/// needed because the node may take the user from a claim other than `sub`.
+/// Returns the user and the expiry of a JWT.
+///
+/// If the node has reported the user, pass that as `user`. It takes precedence over the token's
+/// `sub` claim, because the node may take the user from another claim.
 fn read_claims(token: &str, user: Option<&str>) -> Option<(UserId, Timestamp)> {
     let json = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
     let claims: Claims = proto::json::from_slice(&json).ok()?;

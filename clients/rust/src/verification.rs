@@ -53,7 +53,7 @@ pub enum IdentityError {
     #[error("another of your devices blocks a reset: sign out the devices that you do not know")]
     ResetBlocked,
     /// The device has stored the change, but the cluster has not accepted it in time. The client
-    /// tries again, at its next start at the latest.
+    /// will try to publish it again, no later than at its next start.
     #[error("this device's keys are saved but not published yet: let it connect to the cluster")]
     NotPublished,
     /// Reading key packages failed. Nothing was changed.
@@ -129,7 +129,8 @@ impl Client {
     /// other devices need approval again, and contacts are warned and have to verify again.
     ///
     /// # Errors
-    /// An [`IdentityError`]. After [`IdentityError::NotPublished`], do not repeat the call.
+    /// An [`IdentityError`]. After [`IdentityError::NotPublished`], do not repeat the call: the new
+    /// identity is already stored, and the client tries again to publish it.
     pub async fn reset_identity(&self) -> Result<(), IdentityError> {
         self.read_devices(&self.user).await?;
         self.change_trust(|trust| trust.reset_identity(entropy::unix_time_ms())).await??;

@@ -242,7 +242,7 @@ impl ScriptedNode {
         self.set_connection(None);
     }
 
-    /// Returns `None` if the client closes the connection.
+    /// Waits for the client's next frame. Returns `None` if the client closes the connection.
     async fn next_request(&mut self) -> Option<ClientFrame> {
         let Some(connection) = &mut self.connection else { return std::future::pending().await };
         let bytes = connection.reader.next().await.ok()??;
@@ -251,7 +251,8 @@ impl ScriptedNode {
 
     async fn write(&mut self, frame: ServerFrame) {
         let connection = self.connection.as_mut().expect("the client is connected");
-        // If the client has just closed the connection, `next_request` reports it.
+        // Ignore a send error. It means that the client has just closed the connection, which
+        // `next_request` reports.
         let _ = connection.writer.send(&mut VecDeque::from([encode_server_frame(frame)])).await;
     }
 
@@ -515,7 +516,8 @@ impl Replay {
     }
 
     async fn serve_history(&mut self, history: &[&str], expired: u64) {
-        // This client reconnects when it finds that a history was rewritten.
+        // The Rust client reconnects when it finds that a history was rewritten, so let it connect
+        // again if it needs to.
         self.connect(false).await;
         assert!(!self.node.history_reads.is_empty(), "the client has not asked for history");
         for _ in 0..ROUNDS_MAX {

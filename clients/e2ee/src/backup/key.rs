@@ -69,8 +69,8 @@ pub struct ApprovalCode(pub(crate) [u8; ApprovalCode::BYTES]);
 impl ApprovalCode {
     pub(crate) const BYTES: usize = 15;
 
-    /// Derives from this code the key that encrypts grants. The id of that key is called the
-    /// approval id.
+    /// Derives a key from this approval code. The key encrypts grants, which pass the user's
+    /// identity key to a newly approved device. The key's id is called the approval id.
     pub(crate) fn key(&self) -> BackupKey {
         BackupKey {
             id: hex::encode(hkdf::<16>(&self.0, b"synod device approval v2 id")),

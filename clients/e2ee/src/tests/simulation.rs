@@ -109,7 +109,7 @@ struct TestDevice {
     received: Vec<Result<String, UnreadableReason>>,
     /// The senders of the handshakes that the device found invalid.
     blamed: Vec<String>,
-    /// The users of the devices that handshakes have announced.
+    /// For each new device that a handshake has announced, the user whom that device belongs to.
     announced: Vec<String>,
     /// The messages that the device has decrypted, in the form in which it would store them.
     decrypted: Vec<frames::Message>,
@@ -632,7 +632,8 @@ impl Simulation {
         self.devices[index].keys.has_given_up(self.id)
     }
 
-    /// Returns the users of the devices that the device has announced since the last call.
+    /// Returns one user id for each new device that the device at `index` has been told about since
+    /// the last call.
     pub(super) fn take_new_devices(&mut self, index: usize) -> Vec<String> {
         let added = self.devices[index].keys.take_new_devices(self.id);
         self.persist(index);

@@ -44,7 +44,8 @@ fn start_loads_only_the_conversations_with_unfinished_work() {
     let mut world = Simulation::direct(&["anna", "ben"]);
     let [anna, _] = ["anna", "ben"].map(|name| world.add_device(name));
     world.enable_encryption(anna);
-    // This also leaves 40 other conversations in the store.
+    // `evict` loads 40 other conversations to push this one out of memory. Those conversations stay
+    // in the store.
     world.evict(anna);
     world.crash(anna);
     world.run_until_idle();

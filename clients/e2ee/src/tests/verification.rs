@@ -532,8 +532,8 @@ fn approved_devices_cannot_crowd_out_a_warning() {
     while world.deliver_next(anna) {}
     assert_eq!(world.warnings(anna).len(), 16);
     world.lookup_times(anna, 1);
-    // Two warnings remain. One represents all the devices that exceeded the limit on the number of
-    // warnings. The other is about the impostor, for which there is now space in the list.
+    // Two warnings remain. The first stands for all the devices that did not fit into the list of
+    // warnings. The second is about the impostor, and was added once the list had space again.
     assert_eq!(world.warnings(anna), ["ben", "ben"]);
 }
 

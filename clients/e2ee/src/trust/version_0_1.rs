@@ -23,7 +23,8 @@ struct StoredContact {
 }
 
 impl TrustStore {
-    /// Records that the key backup contains a verification of `user` that version 0.1 made.
+    /// Handles an entry of the key backup in which version 0.1 recorded a verification of `user`.
+    /// Stores the verification as outdated, unless `user` already has a contact record.
     pub fn merge_entry_of_0_1(&mut self, user: &UserId) {
         if !self.stored.contacts.contains_key(user) {
             self.merge_entry(user, &BackedUpIdentity { outdated: true, ..Default::default() });

@@ -29,7 +29,8 @@ pub(crate) enum Action {
     Write(ConnectionId, Bytes),
     /// Write a read confirmation.
     ///
-    /// A confirmation lists the messages that the device could not decrypt. The core fills in a
+    /// A confirmation marks the messages up to a seq as read. Its `unreadable` field lists the
+    /// exceptions: the messages that the device could not decrypt. The core fills that field with a
     /// single range that covers all messages that may be encrypted. Before writing the frame, the
     /// driver must remove from that range the messages that the store shows to be readable.
     ConfirmRead(ConnectionId, frames::Confirm),

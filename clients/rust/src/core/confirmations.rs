@@ -361,8 +361,11 @@ impl ConfirmState {
         }
     }
 
-    /// Handles a permanent refusal. Returns the waiters that asked to confirm at least as much as
-    /// the refused request. The confirmations of the other waiters are sent again.
+    /// Handles a permanent refusal of the confirmation `in_flight`.
+    ///
+    /// Removes and returns the waiters that fail with it: those whose confirmation is of the same
+    /// kind (delivered or read) and has at least the same seq. The confirmations of the other
+    /// waiters are sent again.
     fn on_refused(&mut self, in_flight: Confirmation) -> Vec<Waiter> {
         let refused = |waiter: &mut Waiter| {
             waiter.confirmation.seq >= in_flight.seq && waiter.confirmation.read == in_flight.read

@@ -57,8 +57,9 @@ pub(super) struct Connection {
     last_heard: Duration,
     /// Whether a ping has been sent since `last_heard`.
     pinged: bool,
-    /// The end of a grace period in which one side of the connection cannot read. Silence and
-    /// missing responses before this time do not count against the node.
+    /// The end of the grace period. Silence and missing responses before this time do not count
+    /// against the node. The period covers times in which the link may just be slow, or in which
+    /// this client was not reading.
     grace_until: Duration,
     /// The grace period that this connection was given at its start. The previous connection may
     /// have fallen silent only because the link is slow, so its replacement gets more time.
@@ -96,7 +97,8 @@ pub(super) struct ConnectionSet {
     redirects: Vec<SocketAddr>,
     /// The cluster's nodes, as last advertised.
     advertised: Vec<SocketAddr>,
-    /// All of the above without duplicates, in dialling order.
+    /// The addresses from `configured`, `redirects` and `advertised`, without duplicates and in
+    /// dialling order.
     nodes: Vec<SocketAddr>,
     /// The index in `nodes` of the next node to dial.
     next_node: usize,
@@ -224,9 +226,11 @@ impl ConnectionSet {
         others
     }
 
-    /// Notes activity on the connection `id`. If it is the active connection, cancels any failover
-    /// that was started because it was silent. Returns the candidate connections, which must be
-    /// closed.
+    /// Notes activity on the connection `id`. Returns the connections that the caller must close.
+    ///
+    /// When the active connection is silent, the client dials other connections to replace it. If
+    /// `id` is the active connection, those candidates are no longer needed, so they are removed
+    /// and returned. They are kept if `failing_over` is set.
     pub(super) fn on_activity(&mut self, id: ConnectionId) -> Vec<ConnectionId> {
         if self.active != Some(id) || self.failing_over {
             return Vec::new();
@@ -254,8 +258,8 @@ impl ConnectionSet {
         // Try every node once before backing off.
         let round_over = self.failures as usize >= self.nodes.len();
         let next_dial_at = if round_over { now + delay } else { now };
-        // If a first candidate has failed and started a backoff, the failure of a second candidate
-        // must not shorten that backoff.
+        // Two connection attempts (candidates) can run at the same time. If the first has failed
+        // and started a backoff, the failure of the second must not shorten that backoff.
         self.next_dial_at =
             if was_active { next_dial_at } else { next_dial_at.max(self.next_dial_at) };
         if self.failures > 0 && (self.failures as usize).is_multiple_of(self.nodes.len()) {
@@ -296,8 +300,10 @@ impl ConnectionSet {
         self.connections.drain(..).map(|conn| conn.id).collect()
     }
 
-    /// Makes the next dial due now, to replace the active connection if there is one. Returns the
-    /// candidates, which must be closed.
+    /// Makes the next dial due now. If there is an active connection, the new connection is meant
+    /// to replace it.
+    ///
+    /// Returns the ids of all connections other than the active one. The caller must close them.
     pub(super) fn start_over(&mut self, now: Duration) -> Vec<ConnectionId> {
         self.failures = 0;
         self.next_dial_at = now;
@@ -344,8 +350,11 @@ impl ConnectionSet {
         self.next_dial_at.max(self.lookup_ends_at)
     }
 
-    /// Notes that a node has refused a connection as `unavailable`. If the refusal is part of an
-    /// outage that began with a `GoAway`, the next round over all nodes waits for `delay`.
+    /// Notes that a node has refused a connection as `unavailable`.
+    ///
+    /// The refusal counts as part of an ongoing outage if it closely follows a `GoAway`, or another
+    /// refusal in that outage. In that case, once the client has tried all nodes without success,
+    /// it waits at least `delay` before it dials again.
     pub(super) fn on_refused(&mut self, now: Duration, delay: Duration) {
         if self.sent_away_at.is_some_and(|at| now < at + GO_AWAY_SERIES) {
             self.sent_away_at = Some(now);
@@ -375,10 +384,12 @@ impl ConnectionSet {
             self.advertised = advertised;
             self.rebuild_dial_order();
         }
-        // Dial next the first node in `others` that is also a configured address. The current node
-        // lists the other nodes in a different order for each client, so that its clients spread
-        // out if it fails. If each client instead moved on to the next node in its own list, they
-        // would all overload the same node.
+        // Choose the node to dial next: the first node in `others` that is also a configured
+        // address.
+        //
+        // The current node gives each client a differently ordered list of the other nodes. If the
+        // current node fails, its clients therefore spread out. If each client instead moved on to
+        // the next node in its own list, they would all overload the same node.
         let index_of = |address| self.nodes.iter().position(|node| Some(*node) == address);
         let after_current = index_of(current).map(|at| (at + 1) % self.nodes.len());
         self.next_node =
@@ -468,7 +479,7 @@ impl ConnectionSet {
         let [active, candidate] = self.connections.as_slice() else { return None };
         let timeout = match candidate.phase {
             _ if self.active != Some(active.id) || self.nodes.len() < 3 => return None,
-            // TCP, TLS and the HTTP upgrade take one round trip each.
+            // TCP, TLS and the HTTP upgrade take one round trip each, so allow four round trips.
             ConnectionPhase::Dialling => SILENCE_TIMEOUT + active.min_rtt * 4,
             ConnectionPhase::Authenticating | ConnectionPhase::Established => {
                 WELCOME_TIMEOUT + active.min_rtt * 2
@@ -523,11 +534,13 @@ impl Connection {
         self.mark_heard(now);
     }
 
-    /// Returns the grace period to give the connection that replaces this one. Silence during a
-    /// grace period does not count against a node, which allows for a slow link.
+    /// Returns the grace period for the connection that replaces this one. During its grace period,
+    /// a connection may be silent without that counting against its node. This allows for a slow
+    /// link.
     ///
-    /// Returns `None` if this connection is not silent, and zero if it is the first to fall silent.
-    /// If the replacements fall silent too, the grace period grows exponentially.
+    /// Returns `None` if this connection is not silent. If it is the first connection to fall
+    /// silent, the grace period is zero. If its replacements fall silent too, the grace period
+    /// grows exponentially.
     fn successor_grace(&self, now: Duration) -> Option<Duration> {
         let heard_for = self.last_heard.saturating_sub(self.phase_started_at);
         self.is_silent(now).then(|| match self.slow_link_grace {

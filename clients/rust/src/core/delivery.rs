@@ -127,10 +127,10 @@ impl DeliveryTracker {
         let is_own = message.device == self.own_device.0;
         let can_add_gap = self.gaps.len() < GAPS_MAX;
         let state = self.conversations.entry(conversation).or_default();
-        // If it is not yet known where delivery starts, derive that from this first message,
-        // because the node starts right after the device's cursor. If the user was removed and
-        // added back, that cursor may be behind what the application has already received. So never
-        // start before `last_delivered`.
+        // The node starts delivery right after the device's cursor. So if the starting point is not
+        // known yet, take it to be just before this first message. But never start before
+        // `last_delivered`: if the user was removed and added back, the cursor may be behind what
+        // the application has already received.
         let start = seq.saturating_sub(1).max(state.last_delivered);
         let received = *state.received.get_or_insert(start);
         if seq <= received {
@@ -165,7 +165,8 @@ impl DeliveryTracker {
         }
         state.own_seqs.insert(seq.0);
         if state.own_seqs.len() > OWN_SEQS_MAX {
-            // Forget the oldest seq. At worst this causes an unnecessary history read.
+            // Forget the oldest seq of the device's own messages. At worst, that message later
+            // looks like a gap, and the client reads the history unnecessarily.
             state.own_seqs.pop_first();
         }
         state.advance(incoming);
@@ -174,8 +175,9 @@ impl DeliveryTracker {
 
     /// Returns the seq to confirm to the cluster when the application confirms `seq`.
     ///
-    /// If `seq` covers all delivered messages, the result also covers the device's own messages
-    /// that directly follow, since those are never passed to the application.
+    /// The device's own messages are never passed to the application, so the application does not
+    /// confirm them. If `seq` covers every message that was passed to the application, the result
+    /// is extended over the device's own messages that directly follow.
     pub(super) fn confirmable(&self, conversation: ConversationId, seq: Seq) -> Seq {
         match self.conversations.get(&conversation) {
             Some(ReceiveState { received: Some(received), last_delivered, .. })

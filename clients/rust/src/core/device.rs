@@ -1,4 +1,5 @@
-//! What the core does when the user types, leaves the application, or the device changes networks.
+//! Handles events on the device: the user types, the user leaves the application, or the device
+//! changes networks.
 
 use std::time::Duration;
 

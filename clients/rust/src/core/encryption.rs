@@ -154,7 +154,7 @@ impl Core {
             .ok()
     }
 
-    /// Tells the keys that a message is about to be sent to the conversation.
+    /// Tells the device's keyring that a message is about to be sent to the conversation.
     pub(super) fn track_conversation(&mut self, conversation: ConversationId, to: &SendTarget) {
         if let Some(keys) = self.keys_mut() {
             keys.note_activity(conversation);
@@ -264,7 +264,8 @@ impl Core {
         self.encryption.keys.as_ref()?.due_review()
     }
 
-    /// Takes a step of the review. `next` is the next conversation that has stored secrets.
+    /// Takes one step of the keyring's review, which is a pass over all stored conversations.
+    /// `next` is the next conversation that has stored secrets.
     pub(crate) fn review(&mut self, now: Duration, next: Option<ConversationId>) {
         if let Some(keys) = self.keys_mut() {
             keys.review(next);
@@ -393,7 +394,8 @@ impl Core {
         }
         match self.delivery.received(conversation) {
             Some(received) => seq.min(received),
-            // The node has nothing to deliver in this conversation.
+            // The connection has caught up without receiving any message of this conversation, so
+            // no delivered message is waiting to be decrypted.
             None if self.encryption.caught_up => seq,
             None => Seq(0),
         }
@@ -563,8 +565,9 @@ impl Core {
         let keys = self.encryption.keys.as_ref();
         let mut tickets = Vec::new();
         for (&ticket, &target) in self.outbox.relation_targets() {
-            // An edit or reaction that has a ciphertext may already be stored, so it is retried
-            // until the cluster answers.
+            // Do not drop an edit or reaction that has already been encrypted for sending. The
+            // cluster may have stored it, so the client keeps retrying it until the cluster
+            // answers.
             if target == deleted
                 && keys.is_none_or(|keys| !keys.has_ciphertext(deleted.conversation, ticket))
             {
@@ -776,8 +779,9 @@ impl Core {
             .rposition(|item| matches!(item, ClientEvent::Message(it) if canonical_id(it) == id));
         let position = position.unwrap_or(self.incoming.len());
         self.incoming.insert(position, event);
-        // Mark the whole queue as processed. The items from frames were processed when they
-        // arrived, and the inserted change needs no processing because it is not from a node.
+        // Mark the whole queue as processed. The items that came from a node's frames were
+        // processed when they arrived. The change that was just inserted does not come from a node,
+        // so it needs no processing.
         self.encryption.processed = self.incoming.len();
     }
 

@@ -103,8 +103,8 @@ impl Core {
         }
     }
 
-    /// Handles a connection that has sent or received data without completing a frame. If requests
-    /// are waiting behind a slow transfer, their timeouts restart.
+    /// Called when a connection has sent or received data, but not yet a complete frame. If
+    /// requests are waiting behind such a slow transfer, their timeouts start again.
     pub(crate) fn on_progress(&mut self, now: Duration, id: ConnectionId) {
         if self.connections.get(id).is_some_and(|conn| conn.mark_progress(now)) {
             self.outbox.postpone_deadlines(now + self.send_timeout);
@@ -309,11 +309,13 @@ impl Core {
             read_history::Of::Conversation(id) => return ConversationId::from_bytes(id).ok(),
             read_history::Of::Peer(name) => name,
         };
-        // The request has only a name, which can be that of a user or of a group. Normally the
-        // node's answer says which. But if the direct conversation or the group of that name is
-        // known to be encrypted, expect the page to be from that conversation. Otherwise a node
-        // could, for example, answer a request for an encrypted direct conversation with plaintext
-        // from an invented group of the same name.
+        // The request has only a name, and both a user and a group may have that name. Normally the
+        // node's answer says which conversation the page is from.
+        //
+        // The exception is when this device knows that one of the two conversations is encrypted.
+        // The page must then be from the encrypted one. Without this rule, a node could answer a
+        // request for an encrypted direct conversation with plaintext from an invented group of the
+        // same name.
         let me = &self.session.credentials().user;
         let direct = conversation_ids::direct_conversation(me, name)?;
         let group = conversation_ids::group_conversation(name)?;
@@ -450,8 +452,11 @@ impl Core {
         }
     }
 
-    /// Confirms the device's own messages, if at least `at_least` of them are unconfirmed and the
-    /// application has confirmed every message that was delivered to it.
+    /// Confirms the delivery of the messages that this device sent itself. They are never passed to
+    /// the application, so it cannot confirm them.
+    ///
+    /// Does nothing unless at least `at_least` of them are unconfirmed, and the application has
+    /// confirmed every message that it received.
     fn confirm_own(&mut self, conversation: ConversationId, at_least: u64) {
         if self.channels.contains(conversation) {
             return;
@@ -474,9 +479,9 @@ impl Core {
                 self.connections.reset_failover_backoff();
                 let reported = ConversationId::from_bytes(&sent.conversation).ok();
                 if let Some(conversation) = self.outbox.conversation_of(ticket).or(reported) {
-                    // `contiguous` means that the node has no earlier messages left to deliver.
-                    // That is always true for the first message of a conversation, but older nodes
-                    // do not set the flag for it.
+                    // The node sets `contiguous` if it has no earlier messages left to deliver to
+                    // this device. There are never any before the first message of a conversation,
+                    // but older nodes do not set the flag in that case, so check for seq 1 as well.
                     let caught_up = stored.contiguous || stored.seq == 1 && !stored.duplicate;
                     let caught_up = caught_up && is_active && !self.confirmations_suspended();
                     let seq = Seq(stored.seq);

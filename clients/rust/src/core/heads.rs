@@ -69,8 +69,8 @@ impl Core {
     fn on_channel_head(&mut self, head: &frames::ChannelHead) {
         let Ok(conversation) = ConversationId::from_bytes(&head.conversation) else { return };
         let Ok(group) = GroupId::parse(&head.group) else { return };
-        // Ignore a head with numbers this large. No real cluster counts this far, and a store could
-        // not hold them.
+        // Ignore a head whose numbers do not fit in an `i64`. No real cluster counts that far, and
+        // a store could not hold such numbers.
         if i64::try_from(head.last_seq.max(head.last_change).max(head.read)).is_err() {
             return;
         }
@@ -91,18 +91,20 @@ impl Core {
         }));
         self.delivery.start_after(conversation, last_seq, rewind, &mut self.incoming);
         self.changes.start_after(conversation, last_change, rewind);
-        // A channel has no delivery cursor in the cluster, so use the head as a local one. The
-        // store compares its newest message with this cursor to notice that messages are missing.
+        // The cluster keeps no delivery cursor for a channel, so use the head's seq as a local
+        // cursor. The store compares its newest message with this cursor to notice that messages
+        // are missing.
         let cursors = Cursors { delivered: last_seq, read };
         let completions = self.confirmations.acknowledge(conversation, cursors);
         self.complete_all(completions);
     }
 
-    /// Fetches a post that this device sent to a channel into the store again, if its seq is at or
-    /// before the channel's head.
+    /// Fetches this device's own channel post into the store again, if the stored post may be out
+    /// of date.
     ///
-    /// A seq that low means that an earlier attempt to send the post had already stored it. The
-    /// post may have been edited or deleted since, and the node does not send those changes.
+    /// That is the case if the seq in `receipt` is at or before the channel's head. Such a seq
+    /// means that an earlier attempt to send the post had already succeeded. The post may have been
+    /// edited or deleted since then, and the node does not send those changes.
     pub(super) fn refetch_if_before_head(&mut self, receipt: &SendReceipt) {
         let head = self.channels.heads.get(&receipt.conversation);
         if self.persistence.enabled && head.is_some_and(|head| receipt.seq <= *head) {

@@ -59,7 +59,8 @@ impl HistoryCheck {
         }
     }
 
-    /// Queues a comparison for each head that was [observed](Self::observe).
+    /// Queues a comparison with the cluster's history for each conversation, using the newest
+    /// message that was [observed](Self::observe) in it.
     pub(super) fn compare_received(&mut self) {
         self.on_heads(self.received.values().cloned().collect());
     }

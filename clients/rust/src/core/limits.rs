@@ -11,7 +11,8 @@ pub(super) const PIPELINE_MAX: usize = 64;
 /// Maximum number of requests that the history check has in flight. This is half the number of
 /// concurrent history reads that a node allows per connection.
 pub(super) const HISTORY_CHECKS_MAX: usize = 4;
-/// Number of pages that are refetched for a discarded conversation. Older ones are read on demand.
+/// The number of history pages that are fetched again after a conversation's stored history was
+/// discarded. Older pages are read on demand.
 pub(super) const REFILL_PAGES: u32 = 10;
 /// Minimum time between two rounds of confirmations, for a client with a store.
 ///
@@ -79,13 +80,14 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum time between two failovers away from a responsive node. It doubles while failovers do
 /// not help, so that they do not add load to a cluster that is merely slow.
 pub(super) const FAILOVER_BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// Upper bound of the time between such failovers.
+/// The value at which `FAILOVER_BACKOFF_MIN` stops doubling.
 pub(super) const FAILOVER_BACKOFF_MAX: Duration = Duration::from_secs(16);
 /// If a `GoAway` arrives within this time of the previous one, the client suspects that no node can
 /// serve it.
 pub(super) const GO_AWAY_SERIES: Duration = Duration::from_secs(10);
-/// The longest time that the client waits before it moves to another node, after a `GoAway` that
-/// follows another within `GO_AWAY_SERIES`. The actual wait is between half and all of this time.
+/// The longest time that the client waits before it moves to another node after a repeated
+/// `GoAway`. A `GoAway` counts as repeated if it comes within `GO_AWAY_SERIES` of the previous one.
+/// The actual wait is between half and all of this time.
 ///
 /// A node closes the connection five seconds after `GoAway`.
 pub(super) const GO_AWAY_DELAY: Duration = Duration::from_secs(5);
@@ -97,8 +99,8 @@ pub(super) const GO_AWAY_SEARCH: Duration = Duration::from_secs(10);
 /// How long the client waits for the lookup of the host names in a `GoAway`, before it dials a node
 /// that it already knows instead.
 pub(super) const GO_AWAY_LOOKUP_WAIT: Duration = Duration::from_millis(100);
-/// The time window for detecting a slow link. It begins when a replacement connection's grace
-/// period ends.
+/// The time window for detecting a slow link. It begins at the end of the grace period of a
+/// connection that has replaced another one.
 ///
 /// If the connection falls silent within this window, a large frame is probably being sent over a
 /// slow link. Failing over again would restart that transfer.

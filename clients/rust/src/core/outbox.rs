@@ -342,7 +342,8 @@ impl Outbox {
         completions.collect()
     }
 
-    /// Removes a message that was not stored, which invalidates the numbering of its queue.
+    /// Removes a message that the cluster has not stored. This invalidates the order numbers of the
+    /// other messages in its queue.
     fn give_up(
         &mut self,
         ticket: Ticket,

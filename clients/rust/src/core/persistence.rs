@@ -103,9 +103,12 @@ impl Core {
         self.reconnect_if_invalidated(now);
     }
 
-    /// Forgets which conversations had their stored history discarded. This is called for each new
-    /// connection, because the node then redelivers everything after the cursors that the cluster
-    /// has recorded.
+    /// Clears the set of conversations whose stored history was discarded and must be delivered
+    /// again.
+    ///
+    /// This is called for each new connection. On a new connection, the node redelivers everything
+    /// after the cursors that the cluster has recorded, so no conversation needs to stay in the
+    /// set.
     pub(super) fn clear_invalidated(&mut self) {
         self.persistence.invalidated.clear();
     }
@@ -144,11 +147,11 @@ impl Core {
         self.persistence.invalidated.insert(conversation);
     }
 
-    /// Reconnects once the history check is complete, if it discarded a conversation's stored
+    /// Reconnects if the history check has finished and has discarded a conversation's stored
     /// history.
     ///
-    /// The client may have mistaken new messages with reused seqs for duplicates, and the new
-    /// connection redelivers them.
+    /// After a history is rewritten, new messages can reuse the seqs of old ones. The client may
+    /// have dropped such messages as duplicates. The new connection delivers them again.
     fn reconnect_if_invalidated(&mut self, now: Duration) {
         if self.persistence.invalidated.is_empty() || !self.history_check.is_verified() {
             return;
@@ -178,7 +181,8 @@ impl Core {
         true
     }
 
-    /// Returns when the next round of confirmations is due, if only the rate limit delays it.
+    /// Returns when the next round of confirmations is due. Returns `None` if there is nothing to
+    /// confirm, or if something other than the rate limit holds the confirmations back.
     pub(super) fn confirm_timeout(&self) -> Option<Duration> {
         let pending = self.confirmations.has_pending() || self.changes.has_pending();
         let blocked = !self.persistence.enabled

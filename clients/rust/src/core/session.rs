@@ -85,8 +85,8 @@ impl Session {
 
     /// Handles the rejection of the token on a connection that was started at `started_at`.
     pub(super) fn on_rejected(&mut self, started_at: Duration) -> RejectionAction {
-        // The connection was started before the token was replaced, so the node may have rejected
-        // the previous token.
+        // If the connection was started before the token was last replaced, the rejection may be
+        // about the previous token. It then says nothing about the current token.
         if started_at < self.replaced_at {
             return RejectionAction::Wait;
         }

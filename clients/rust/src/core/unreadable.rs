@@ -40,7 +40,8 @@ impl EncryptionBoundaries {
         self.last_plaintext.remove(&conversation);
     }
 
-    /// Returns the seqs above `read` and up to `last` that may be encrypted.
+    /// Returns the range of seqs that may hold encrypted messages, among those after `read` and up
+    /// to `last`. Returns `None` if there are none.
     pub(super) fn encrypted_range(
         &self,
         conversation: ConversationId,

@@ -23,7 +23,8 @@ pub(super) const BATCH_ENTRIES_MAX: usize = 500;
 /// The cluster's limit on the data of one request.
 const BATCH_BYTES_MAX: usize = 256 * 1024;
 /// The size of a backup entry beyond its content: the nonce, the authentication tag, and two spare
-/// bytes. The content may grow by those two bytes when its signer's approval status is updated.
+/// bytes. The spare bytes are needed because the content may grow when the approval status of the
+/// message's signer is updated.
 const OVERHEAD_BYTES: usize = 30;
 
 /// A message's id with the plaintext of its entry.

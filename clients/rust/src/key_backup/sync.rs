@@ -37,8 +37,8 @@ pub(super) struct BackupSync<'a> {
 }
 
 impl BackupSync<'_> {
-    /// Does the backup work that the messages' marks ask for. Deletions go first, because they work
-    /// even when the quota is exceeded.
+    /// Deletes, downloads and uploads backup entries, according to the `KeyBackupMark` of each
+    /// stored message. Deletions go first, because they work even when the quota is exceeded.
     pub(super) async fn run(
         &self,
         download: bool,
@@ -166,7 +166,7 @@ impl BackupSync<'_> {
                     damaged += usize::from(!self.merge_identity(entry).await?);
                 }
                 if !page.entries.is_empty() {
-                    // An empty commit stores the identities that were just merged.
+                    // Commit without any records. This stores the identities that were just merged.
                     self.client.commit(Vec::new(), Vec::new()).await?;
                 }
                 after = page.next;

@@ -40,7 +40,9 @@ impl KeyBackupSignals {
         self.changed.notify_one();
     }
 
-    /// Wakes the backup's task if these store records may change a message's backup mark.
+    /// Wakes the key backup's task if one of these store records may give it work. That is the case
+    /// if the record may change a message's `KeyBackupMark`, which says what the backup has to do
+    /// for the message.
     pub(crate) fn on_records(&self, records: &[Record]) {
         let changes_messages = |record: &Record| {
             matches!(

@@ -52,7 +52,7 @@ pub struct Device {
 pub struct PrivacySettings {
     /// Whether senders see their messages only as delivered, and never as read.
     pub hides_read: bool,
-    /// Whether nobody sees if the user is online.
+    /// Whether the user hides their online status from everyone.
     pub hides_presence: bool,
 }
 
@@ -79,7 +79,7 @@ pub struct Policies {
 pub enum Policy {
     /// Every user.
     Anyone,
-    /// A user who shares a group with the other one.
+    /// Only a user who shares a group with the user whom the action concerns.
     Contacts,
     /// Only the application's backend.
     Backend,

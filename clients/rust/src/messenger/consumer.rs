@@ -35,28 +35,34 @@ const CONCURRENCY_MAX: usize = 16;
 /// The next page of unread conversations is fetched when fewer than this many conversations are
 /// being handled or waiting to be handled.
 const SCAN_BELOW: usize = 200;
-/// The maximum number of conversations whose offset is kept in memory. For any other conversation,
-/// the offset must be fetched from the cluster.
+/// The maximum number of conversations whose offset is kept in memory. The offset is the seq up to
+/// which a conversation's messages have been handled. If it is not in memory, it must be fetched
+/// from the cluster.
 const OFFSETS_MAX: usize = 10_000;
 
 /// Why a handler of [`Messenger::consume`] has failed.
 pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
 
 impl Messenger {
-    /// Calls `handler` for each message of another user that this user has not read, and marks the
-    /// message as read when the handler has succeeded. It starts with those that arrived while the
-    /// program was not running, and returns when the client stops.
+    /// Calls `handler` for each unread message from another user, and marks the message as read
+    /// once the handler has succeeded.
     ///
-    /// The messages of a conversation are handled in order, and up to 16 conversations at the same
-    /// time. If the handler fails, it gets the same message again after a pause, unless it has failed
-    /// with a [`SynodError::Refused`] or [`SynodError::InvalidInput`], which would only repeat.
+    /// It starts with the messages that arrived while the program was not running, and returns when
+    /// the client stops.
     ///
-    /// A crash between the handler and the mark would cause a second answer. To prevent that, answer
-    /// with `reply_to`: a message is not handled again if such an answer is queued, or is among the
+    /// The messages of one conversation are handled in order. Up to 16 conversations are handled at
+    /// the same time. If the handler fails, it gets the same message again after a pause. There is
+    /// no retry after a [`SynodError::Refused`] or [`SynodError::InvalidInput`], because the same
+    /// error would occur again.
+    ///
+    /// If the program crashes after the handler has answered a message but before the message is
+    /// marked as read, the message would be answered twice. To prevent that, set `reply_to` in the
+    /// answer. A message is not handled again if such an answer is queued, or is among the
     /// conversation's newest 100 messages.
     ///
-    /// Deleted messages and notices are skipped. In an encrypted conversation, so is every message that
-    /// is not [`MessageEncryption::Decrypted`], because a node could have written it.
+    /// Deleted messages and notices are skipped. In an encrypted conversation, every message that
+    /// is not [`MessageEncryption::Decrypted`] is skipped too, because a node could have written
+    /// it.
     ///
     /// ```no_run
     /// # use synod_client::messenger::*;
@@ -73,8 +79,8 @@ impl Messenger {
     /// ```
     ///
     /// # Errors
-    /// [`SynodError::SignedOut`] or [`SynodError::Storage`] if the client cannot go on, and the code
-    /// `conflict` if it has a consumer already.
+    /// [`SynodError::SignedOut`] or [`SynodError::Storage`] if the client cannot go on, and the
+    /// code `conflict` if it has a consumer already.
     pub async fn consume<F>(&self, handler: impl Fn(Message) -> F + Sync) -> Result<()>
     where
         F: Future<Output = std::result::Result<(), HandlerError>> + Send,
@@ -205,8 +211,9 @@ impl Consumer<'_, '_> {
 
     /// Handles the next page of a conversation. Returns whether there may be another.
     async fn handle_page(&self, address: &Address) -> Result<bool> {
-        // If the client is suspended, `with_client` abandons the operation that it is running. Only
-        // this read runs inside it, so a handler that has already started keeps running.
+        // When the client is suspended, `with_client` abandons the operation that it is running. So
+        // run only this read inside `with_client`, and not the handlers. That way a handler that
+        // has already started keeps running.
         let Some((stored, seqs)) = self
             .shared
             .with_client(|client| async move { self.next_page(&client, address).await })

@@ -191,7 +191,7 @@ impl Conversation {
         }
     }
 
-    /// Returns the row as the cluster has it.
+    /// Builds the row from the cluster's list entry alone.
     pub(super) fn of_entry(me: &chat::UserId, entry: &Entry) -> Conversation {
         let (address, fields) = (&entry.address, entry.fields.clone());
         let profiles = Vec::from_iter(fields.profiles.into_iter().map(Profile::from));

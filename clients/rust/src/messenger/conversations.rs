@@ -328,7 +328,8 @@ pub struct ListStatus {
 }
 
 impl ConversationList {
-    /// Returns the rows, and then their changes.
+    /// Subscribes to the list. The subscription first yields the current rows, and then each change
+    /// to them.
     pub fn subscribe(&self) -> Subscription<Conversation, ListStatus> {
         Subscription::new(self.0.latest.clone(), |row| &row.id)
     }
@@ -360,10 +361,9 @@ impl ListView {
     fn candidates(&self, list: &ListState, queue: &Queue) -> Vec<Address> {
         let cursor = list.cursor(&self.filter);
         let oldest_ms = cursor.filter(|it| it.next_after.is_some()).map_or(0, |it| it.oldest_ms);
-        // If the user has pinned or archived a conversation, for example, and that mark is still
-        // queued, the cluster's entry does not reflect it yet. Keep such conversations as
-        // candidates. Only `shows`, which sees the finished row, can tell whether they match the
-        // filter.
+        // A change such as pinning or archiving a conversation may still be queued, so that the
+        // cluster's entry does not reflect it yet. Keep a conversation with such a queued mark as a
+        // candidate. `shows` decides later, from the finished row, whether it matches the filter.
         let marks = queue.all().filter(|(_, work)| matches!(work, Work::Mark(_)));
         let marked = BTreeSet::from_iter(marks.map(|(address, _)| address.id));
         let ConversationFilter { pinned, archived, unread, tag } = &self.filter;
@@ -385,9 +385,9 @@ impl ListView {
                 found.push((at_ms, &entry.address));
             }
         }
-        // Add the conversations whose list entry has not been fetched from the cluster. Such a
-        // conversation is treated as having no tags, and as pinned or archived only if such a mark
-        // is queued on this device.
+        // Add the conversations whose list entry has not been fetched from the cluster. Assume that
+        // such a conversation has no tags. Treat it as pinned or archived only if a request to pin
+        // or archive it is queued on this device.
         let needs_mark = *pinned == Some(true) || *archived == Some(true);
         let recent = list.recent.values().map(|recent| (recent.at_ms, &recent.address));
         let unavailable = list.unavailable.values().filter(|it| !list.recent.contains_key(&it.id));
@@ -473,8 +473,9 @@ impl View for TotalView {
 
     /// Computes the unread total, starting from the cluster's total.
     ///
-    /// If this device has newer information about a conversation than its list entry, the entry's
-    /// share of the total is replaced with the locally computed one.
+    /// This device may have newer information about a conversation than the cluster's list entry
+    /// has. For each such conversation, the entry's unread count is taken out of the total, and the
+    /// locally computed count is added instead.
     async fn read(&mut self, shared: &Arc<Shared>) -> Result<Reading<Self>> {
         let client = shared.client()?;
         let (mut total, addresses, counted) = {

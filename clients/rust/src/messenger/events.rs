@@ -126,7 +126,7 @@ pub(super) struct Activity {
 pub(super) struct LiveItems {
     pub(super) typists: Vec<String>,
     pub(super) partials: Vec<frames::Partial>,
-    /// When the first of these indicators and partial messages expires.
+    /// The earliest time at which one of the `typists` or `partials` expires.
     pub(super) expires_at: Option<Instant>,
 }
 

@@ -36,7 +36,7 @@ pub struct NewGroup {
     pub name: String,
     /// The ids of up to 1,000 other members.
     pub members: Vec<String>,
-    /// Its id. Without one, the cluster chooses it.
+    /// The id of the new group. If it is not set, the cluster chooses one.
     pub id: Option<String>,
     /// Whether it is a channel: it can then have 100,000 members, but no receipts and no encryption.
     pub is_channel: bool,

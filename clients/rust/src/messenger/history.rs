@@ -76,7 +76,7 @@ pub(super) async fn decrypted_up_to(
 /// A range of a conversation's messages from the local store, together with this device's outgoing
 /// messages that the cluster has not stored.
 pub(super) struct StoredMessages {
-    /// In ascending order, including those that are not shown.
+    /// The stored messages in ascending order, including those that are not shown.
     pub(super) frames: Vec<frames::Message>,
     /// Refused messages first, then the others in the order in which they will be sent.
     pub(super) pending: Vec<PendingMessage>,

@@ -25,7 +25,7 @@ pub struct KeyBackupInfo {
     pub state: KeyBackupUse,
     /// How many entries the cluster stores.
     pub entries: u64,
-    /// How many bytes of the user's quota they take.
+    /// How many bytes of the user's quota the stored entries take.
     pub bytes: u64,
     /// How many messages this device has decrypted that the backup lacks.
     pub pending: u64,

@@ -331,9 +331,9 @@ async fn restart(
     session: &Arc<Session>,
     new_session: Option<Credentials>,
 ) -> Result<()> {
-    // Opening the store reloads the session from its file, which would overwrite
-    // `udp_blocked_until_ms`. Preserve the value in memory, because a network change updates that
-    // field without saving it.
+    // Opening the store reloads the session from its file. The file's `udp_blocked_until_ms` may be
+    // out of date, because a network change updates that field only in memory. So remember the
+    // value here, and put it back afterwards.
     let udp_blocked_until_ms = session.read(|file| file.udp_blocked_until_ms);
     let store = session.open_store().await?;
     session.change(|file| file.udp_blocked_until_ms = udp_blocked_until_ms);

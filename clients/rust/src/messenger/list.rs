@@ -41,8 +41,8 @@ pub(super) const PAGE_MAX: u32 = 100;
 const CHANGE_PAGES_MAX: usize = 10;
 /// The maximum number of entries that one update fetches individually, with one request per entry.
 const SINGLE_FETCHES_MAX: usize = 16;
-/// The copy is discarded and fetched again when it has more entries than this and no list is on
-/// screen.
+/// The size limit of this device's copy of the conversation list. A copy with more entries is
+/// discarded and fetched again, but only while no list is on screen.
 const ENTRIES_MAX: usize = 5000;
 /// The most conversations that are remembered as recent.
 const RECENT_MAX: usize = 1000;
@@ -73,8 +73,10 @@ pub(super) struct ListProgress {
     /// The cursor of each filter, keyed by the request path of the filter's first page.
     cursors: BTreeMap<String, Cursor>,
     pub(super) total: Option<UnreadTotal>,
-    /// The entries reflect all messages that were received up to this time. At startup, a stored
-    /// message that is newer makes its conversation recent.
+    /// The list's entries reflect all messages that were received up to this time.
+    ///
+    /// At startup, a conversation with a newer stored message is added to `recent`, the
+    /// conversations whose entry may not show their last message yet.
     settled_until_ms: u64,
     /// The conversations in which this device's read position is ahead of the one in their entry.
     /// The value is the seq that this device has read up to.
@@ -206,11 +208,12 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Marks a recent conversation as settled, because its entry now reflects the message that made
-    /// it recent.
+    /// Removes a conversation from `list.recent`. A new message had put it there, and the
+    /// conversation's list entry now reflects that message.
     fn settle(&mut self, list: &mut ListState, recent: &Recent) {
         let id = recent.address.id;
-        // If another message has come since, the conversation stays recent.
+        // If another message has arrived since `recent` was recorded, the entry may not reflect
+        // that message yet, so the conversation stays recent.
         if list.recent.get(&id).is_some_and(|now| now.at_ms == recent.at_ms) {
             list.recent.remove(&id);
             self.changed.push(id);
@@ -276,9 +279,10 @@ impl Shared {
         self.list_due.notify_one();
     }
 
-    /// Schedules a refetch of a conversation's entry, because the conversation has changed. If the
-    /// copy has no such entry, this only triggers a request for the list's changes, which may
-    /// include the entry.
+    /// Schedules a refetch of a conversation's entry, because the conversation has changed.
+    ///
+    /// If the local copy of the list has no such entry, this only triggers a request for the list's
+    /// changes. The response may include the entry.
     pub(super) fn refetch_entry_if_known(&self, id: ConversationId) {
         let mut list = self.list.lock();
         if list.entries.contains_key(&id) {
@@ -288,8 +292,8 @@ impl Shared {
     }
 }
 
-/// Reads the copy from the store, and finds the conversations that have been active since it was
-/// last updated.
+/// Loads this device's copy of the conversation list from the store. Also finds the conversations
+/// that have been active since the copy was last updated.
 pub(super) async fn load(shared: &Shared, client: &Client) -> Result<()> {
     let (progress, entries, newest, outbox) = client
         .query_store(|store| {
@@ -427,8 +431,9 @@ async fn start_over(shared: &Shared, client: &Client) -> Result<()> {
     let mut batch = Batch::new(shared);
     {
         let list = &mut shared.list.lock();
-        // Drop the old entries only if there is a sync token, which means that pages were fetched
-        // before. Without a token, keep them, because views may have fetched them individually.
+        // A sync token means that pages of the list were fetched before. In that case, drop the old
+        // entries. If there is no token, keep the entries, because views may have fetched them
+        // individually.
         if list.progress.token.take().is_some() {
             Vec::from_iter(list.entries.keys().copied())
                 .into_iter()
@@ -501,8 +506,9 @@ async fn update(shared: &Shared, client: &Client) -> Result<Update> {
     let changed = changed.inspect_err(|_| shared.list.lock().stale.extend(&stale))?;
     stale.retain(|id| !changed.contains(id));
     let total = if wants_total { Some(client.unread().await) } else { None };
-    // A conversation with an unsent message must stay recent, because the cluster's entry cannot
-    // reflect that message yet. Exclude such conversations from those that this update settles.
+    // This update removes conversations from `list.recent` once the cluster's entry reflects their
+    // newest message. The entry cannot reflect a message that is still unsent, so leave the
+    // conversations with such a message alone.
     let unsent = conversations_with_unsent_messages(shared, client).await?;
     recent.retain(|id, _| !unsent.contains(id));
 

@@ -65,7 +65,7 @@ pub struct LinkPreview {
 pub struct Message {
     /// Its conversation.
     pub peer: Peer,
-    /// The id of that conversation, as push notifications name it.
+    /// The id of the message's conversation. Push notifications use the same id.
     pub conversation_id: String,
     /// Its position in the conversation, counted from 1. It never changes.
     ///
@@ -76,7 +76,7 @@ pub struct Message {
     pub message_id: String,
     /// The id of the user who sent it.
     pub sender: String,
-    /// Whether that is this user, on any device.
+    /// Whether this user sent the message, from any of their devices.
     pub is_own: bool,
     /// When the cluster stored it, in Unix milliseconds.
     pub sent_at_ms: u64,
@@ -150,7 +150,7 @@ pub enum MessageEncryption {
     /// The message was decrypted, but it comes from a device that its sender, a verified contact,
     /// has not approved. Show a warning with the message.
     UnapprovedDevice,
-    /// It will be decrypted when the messages before it have arrived.
+    /// The message will be decrypted once the messages before it have arrived.
     Waiting,
     /// It was sent before this device had the conversation's keys. The key backup may supply its
     /// content.
@@ -183,7 +183,7 @@ pub struct PendingMessage {
     pub thread: Option<u64>,
     /// The application's own data, as JSON text.
     pub custom: Option<String>,
-    /// Why it was refused. If this is not set, the client is still sending it.
+    /// Why the message was refused. If this is not set, the client is still sending the message.
     pub failure: Option<Failure>,
 }
 

@@ -219,8 +219,8 @@ impl Messages {
         self.change(peer, seq, MessageChange::Delete).await
     }
 
-    /// Sets this user's reaction to a message, of up to 64 bytes, and replaces any earlier one. If
-    /// `reaction` is not set, the user's reaction is removed.
+    /// Sets this user's reaction to a message, replacing any earlier one. A reaction has at most 64
+    /// bytes. If `reaction` is not set, the user's reaction is removed.
     pub async fn react(&self, peer: &Peer, seq: u64, reaction: Option<String>) -> Result<()> {
         let text = reaction.unwrap_or_default();
         if text.len() > REACTION_BYTES_MAX {

@@ -38,20 +38,22 @@ pub struct NotificationContent {
     /// The message. If its `encryption` field says that it could not be read, show a generic text
     /// instead.
     pub message: Message,
-    /// The display name of its sender, and otherwise their id.
+    /// The display name of the message's sender, or the sender's id if no name is available.
     pub sender_name: String,
     /// The display name of the group, if it was sent to one.
     pub group_name: Option<String>,
 }
 
-/// Returns the message that a push notification is about, decrypted. `conversation_id` and `seq` are
-/// the push's `conversationId` and `sequence`. There is none if the message was deleted or is not one
-/// to show.
+/// Returns the decrypted message that a push notification is about. Returns `None` if the message
+/// was deleted or is not meant to be shown.
 ///
-/// It only reads the directory, so it works in an iOS notification extension whether the app is
-/// running, suspended or gone. It does not make the user appear online, and marks nothing as
-/// delivered. Its memory does not grow with the number of conversations. `token` is needed only if
-/// the application signs in with JWTs, and is called if the stored one has expired.
+/// `conversation_id` and `seq` are the push's `conversationId` and `sequence`. `token` is needed
+/// only if the application signs in with JWTs. It is called if the stored JWT has expired.
+///
+/// The function only reads the messenger's directory and never writes to it. It therefore works in
+/// an iOS notification extension whether the app is running, suspended or gone. It does not make
+/// the user appear online, and marks nothing as delivered. Its memory use does not grow with the
+/// number of conversations.
 ///
 /// ```no_run
 /// # use synod_client::messenger::*;
@@ -64,8 +66,8 @@ pub struct NotificationContent {
 /// ```
 ///
 /// # Errors
-/// [`SynodError::SignedOut`] without a session, and [`SynodError::Unavailable`] if the message is not
-/// stored and no node can be reached.
+/// [`SynodError::SignedOut`] without a session, and [`SynodError::Unavailable`] if the message is
+/// not stored and no node can be reached.
 pub async fn read_notification(
     options: MessengerOptions,
     conversation_id: &str,
@@ -209,9 +211,9 @@ impl Reader {
             handshakes.iter().for_each(|handshake| drop(keys.receive(Duration::ZERO, handshake)));
             Result::Ok(keys)
         };
-        // Decryption checks the sender's device, but the REST API does not name it. So try each of
-        // the sender's devices. An attempt consumes the message's key, so each needs a fresh copy
-        // of the keys.
+        // Decryption checks the sender's device, but the REST API does not say which device sent
+        // the message. So try each of the sender's devices. An attempt consumes the message's key,
+        // so each attempt needs a fresh copy of the keys.
         let mut keys = Some(current_keys()?);
         let members = keys.iter().flat_map(|keys| keys.verifications(id.conversation));
         let devices =

@@ -66,7 +66,8 @@ pub(super) enum Work {
 /// A message that waits until its own files, or those of an earlier message, are uploaded.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct StagedMessage {
-    /// The message, with its id assigned and its files moved to `files`.
+    /// The message, with its id already assigned. Its attached files have been moved out of it, to
+    /// the `files` field of this struct.
     pub(super) message: NewMessage,
     pub(super) files: Vec<StagedFile>,
     /// Whether the message was written to be encrypted. If so, it must never be sent as plaintext.
@@ -180,7 +181,8 @@ impl Queue {
         self.all().filter(move |(address, _)| address.id == id).map(|(_, work)| work)
     }
 
-    /// Makes the calls that wait for a message return [`SynodError::Pending`].
+    /// Stops notifying the calls that are waiting for a queued message. Those calls then return
+    /// [`SynodError::Pending`].
     pub(super) fn forget_waiters(&mut self) {
         self.jobs.values_mut().for_each(|job| job.waiter = None);
     }
@@ -455,7 +457,7 @@ struct Worker<'a> {
 }
 
 impl Worker<'_> {
-    /// Repeats a job until it is done or refused.
+    /// Runs a job, and retries it with backoff until it succeeds or fails permanently.
     async fn run(&self, number: u64, address: Address, work: Work) {
         let mut backoff = Backoff::default();
         let result = loop {

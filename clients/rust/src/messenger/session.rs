@@ -139,8 +139,8 @@ impl Session {
             let mut options = File::options();
             #[cfg(unix)]
             std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-            // Ignore the result. Creation fails if the file already exists, and any other failure
-            // also keeps SQLite from opening it.
+            // Ignore the result. A failure either means that the file already exists, which is
+            // fine, or has a cause that also makes SQLite fail to open the file below.
             let _ = options.write(true).create_new(true).open(&path);
             let store = SqliteStore::open(&path).map_err(|it| SynodError::of_file(&path, it))?;
             session.load()?;

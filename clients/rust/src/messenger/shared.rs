@@ -39,7 +39,7 @@ const OFFLINE_WAIT: Duration = Duration::from_secs(2);
 /// The part of the state that may have changed. The views that show this part read it again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// Anything that the device has of this conversation.
+    /// Any of the data that the device holds for this conversation.
     Conversation(ConversationId),
     /// The cluster has messages in this conversation that it did not deliver, so the conversation's
     /// newest messages must be fetched.
@@ -47,10 +47,10 @@ pub(super) enum Scope {
     /// The set of conversations in the list, or the unread total.
     List,
     Presence,
-    /// Anything that the device has of any conversation.
+    /// Any of the data that the device holds for any conversation.
     AllConversations,
-    /// The state of the connection. Any other state may have changed too while the client was not
-    /// connected.
+    /// The state of the connection. Views of conversations treat this as a change too, because any
+    /// other state may have changed while the client was not connected.
     Connection,
 }
 
@@ -202,8 +202,10 @@ impl Shared {
         self.run.lock().clone().ok_or_else(|| self.why_not_running())
     }
 
-    /// Returns the client. Use it for work that needs only the store and must not be abandoned when
-    /// the run ends. Other work uses `with_client`.
+    /// Returns the client that is currently running.
+    ///
+    /// Most work should use `with_client` instead, which abandons the work when this client stops
+    /// running. Use this method for work that needs only the store and must not be abandoned.
     pub(super) fn client(&self) -> Result<Client> {
         Ok(self.current_run()?.client)
     }
@@ -218,7 +220,8 @@ impl Shared {
         }
     }
 
-    /// Runs `work` with the client, and abandons it when the run ends.
+    /// Runs `work` with the client. `work` is cancelled if the current run ends, that is, if the
+    /// messenger is suspended or stopped.
     pub(super) async fn with_client<T, E, F>(&self, work: impl FnOnce(Client) -> F) -> Result<T>
     where
         F: Future<Output = std::result::Result<T, E>>,

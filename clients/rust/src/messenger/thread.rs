@@ -64,7 +64,8 @@ impl Messenger {
 }
 
 impl MessageThread {
-    /// Returns the rows, and then their changes.
+    /// Subscribes to the thread. The subscription yields the current rows first, and then each
+    /// change to them.
     pub fn subscribe(&self) -> Subscription<TimelineItem, ThreadStatus> {
         Subscription::new(self.0.latest.clone(), |item| &item.id)
     }
@@ -82,7 +83,8 @@ struct ThreadView {
     seqs: BTreeSet<u64>,
     /// The store has been searched up to this seq.
     searched_up_to: u64,
-    /// The last message that the cluster has listed.
+    /// The last of the thread's messages that the cluster has listed so far. The next page starts
+    /// after it.
     listed_up_to: Option<CanonicalId>,
     has_more: bool,
     wants_page: bool,

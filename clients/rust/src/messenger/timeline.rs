@@ -34,8 +34,8 @@ const PARTIALS_MAX: usize = 8;
 ///
 /// It must poll because no frame announces an expiry.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The delay before the same page is fetched a second time in a row, which happens if the store did
-/// not keep it.
+/// The delay before a page is fetched for the second time in a row. A page is fetched again if the
+/// store did not keep its messages.
 const REFETCH_DELAY: Duration = Duration::from_secs(1);
 
 /// One row of a timeline or a thread.
@@ -124,8 +124,8 @@ pub struct TimelineStatus {
 pub struct Timeline(ViewHandle<TimelineView>);
 
 impl Messenger {
-    /// Returns the timeline of a conversation. It starts with the newest `page_size` messages, from
-    /// 1 to 500, and each further page that is loaded has the same size.
+    /// Returns the timeline of a conversation. It starts with the newest `page_size` messages, and
+    /// each further page that is loaded has the same size. `page_size` must be from 1 to 500.
     pub fn timeline(&self, peer: &Peer, page_size: u32) -> Result<Timeline> {
         let page_size = u64::from(page_size);
         if !(1..=MESSAGES_MAX / 2).contains(&page_size) {
@@ -156,7 +156,8 @@ impl Messenger {
 /// is stored, and the method fails with [`SynodError::Unavailable`]. The missing messages are added
 /// when a node can be reached.
 impl Timeline {
-    /// Returns the rows, and then their changes.
+    /// Subscribes to the timeline. The subscription first yields the current rows, and then each
+    /// change to them.
     pub fn subscribe(&self) -> Subscription<TimelineItem, TimelineStatus> {
         Subscription::new(self.0.latest.clone(), |item| &item.id)
     }
@@ -237,14 +238,16 @@ struct TimelineView {
     /// Incremented whenever the conversation's last seq must be fetched again, for example after a
     /// reconnect. A fetch that started before the latest increment does not set `checked_at`.
     connections: u64,
-    /// The `before` of the last page that was fetched.
+    /// The seq before which the last fetch asked for a page of messages.
     last_fetch: Option<u64>,
     _registered: super::list::ViewCount,
 }
 
 impl TimelineView {
-    /// Returns the last contiguous range of seqs that lies strictly between `after` and `before`
-    /// and has no seq listed in `absent`. These are the seqs that are worth fetching.
+    /// Returns the range of seqs to fetch between `after` and `before`, both exclusive.
+    ///
+    /// The seqs in `absent` are not worth fetching, because the cluster does not show them to this
+    /// user. If they divide the interval into several ranges, the newest range is returned.
     fn missing_between(&self, after: u64, before: u64) -> Option<RangeInclusive<u64>> {
         let mut last = before.checked_sub(1)?;
         while let Some(range) = self.absent.iter().find(|range| range.contains(&last)) {
@@ -328,7 +331,8 @@ impl TimelineView {
     ) -> Result<StoredMessages> {
         let window = &mut self.window;
         // If the user jumped to a seq beyond the end of the conversation, make the window follow
-        // the end instead. Where the end is can only be known once the cluster has answered.
+        // the end instead. Do this only after the cluster has answered, because until then
+        // `last_seq` may not be the real end.
         window.before.take_if(|before| *before > last_seq && self.checked_at.is_some());
         let span = window
             .anchor
@@ -512,8 +516,11 @@ fn count_replies(items: &mut [TimelineItem]) {
     }
 }
 
-/// Adds unsent messages to the rows. Those that are waiting to be sent go at the end. A refused one
-/// is placed by the time at which it was written, if that time is within the window.
+/// Adds the unsent messages to `items`.
+///
+/// A message that is still waiting to be sent goes at the end. A refused message is placed among
+/// the stored messages, by the time at which it was written. In both cases, the message is left out
+/// if its place is outside the loaded part of the timeline.
 fn add_unsent(items: &mut Vec<TimelineItem>, unsent: Vec<PendingMessage>, status: &TimelineStatus) {
     for message in unsent {
         let is_later = |item: &TimelineItem| matches!(&item.content, ItemContent::Stored { message: other } if other.sent_at_ms > message.written_at_ms);

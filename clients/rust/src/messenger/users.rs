@@ -44,7 +44,7 @@ pub struct Profile {
     pub user_id: String,
     /// The name that they or the application chose. It may be empty, and it is not unique.
     pub display_name: String,
-    /// The version of their avatar, if they have one.
+    /// The version of the user's avatar, if the user has one.
     pub avatar: Option<String>,
     /// The application's own data, as JSON text.
     pub custom: Option<String>,

@@ -29,7 +29,8 @@ impl StoredState {
     /// message again, it could be stored twice. Edits and reactions are safe to repeat, so they
     /// stay in the outbox.
     pub fn adoption_records(&self, previous: DeviceId) -> Vec<Record> {
-        // Reset the backup marks, because the new device may have to use another key backup.
+        // Reset the marks that record each message's state in the key backup, because the new
+        // device may have to use another key backup.
         let mut records = vec![Record::ResumeToken(String::new()), Record::KeyBackupReset];
         // Record that the secrets were made for `previous`, unless the store already names their
         // device. Stores written by version 0.2 do not name it.

@@ -86,8 +86,8 @@ pub(super) fn write<T: MessageTable>(
     table.put(id, new)?;
     match after {
         _ if before == after => return Ok(()),
-        // This device never stored the message as encrypted, so it knows of no backup entry to
-        // delete.
+        // The message was never stored as encrypted on this device. The device therefore knows of
+        // no backup entry for it, and has nothing to delete.
         Some(KeyBackupMark::Deleted) if before.is_none() => {}
         Some(KeyBackupMark::Deleted) => mark_deleted(table, id)?,
         _ => table.set_row(id, after.map(|mark| (mark, target_seq)))?,

@@ -67,12 +67,13 @@ pub(super) fn merge_copies(
         _ => stored.message_id == received.message_id && stored.device == received.device,
     };
     if encryption_status::is_notice(&stored) {
-        // The stored message is a notice: a handshake that the user must see. It is kept even if
-        // the received copy is a different message, and normally no conflict is reported.
+        // The stored message is a notice: a handshake that the user must see. Normally it is kept,
+        // and no conflict is reported, even if the received copy is a different message.
         //
-        // The exception is a notice without a hash chain value. The history check cannot compare
-        // such a notice with the cluster, so reporting a conflict here is the only way to detect
-        // that a restore of the cluster has lost the handshake.
+        // The exception is a notice without a hash chain value, which the history check cannot
+        // compare with the cluster's copy. If the received message differs from such a notice,
+        // report a conflict. That is the only way to detect that a restore of the cluster has lost
+        // the handshake.
         return (same || !stored.chain.is_empty()).then(|| keep_notice(stored, received, same));
     }
     if encryption_status::is_notice(received) {
@@ -103,10 +104,11 @@ pub(super) fn merge_copies(
     Some(newer)
 }
 
-/// Merges a notice with another copy of the message at its seq, keeping the notice's content.
+/// Merges `notice`, a handshake that the user must see, with `other`, another copy of the message
+/// at the same seq. The notice's content is kept.
 ///
-/// The only thing taken from `other` is the chain value, and only if `notice` lacks one and both
-/// are the `same` message.
+/// Only the hash chain value can be taken from `other`. That happens if `notice` has no chain
+/// value, and `same` says that both are the same message.
 fn keep_notice(
     mut notice: frames::Message,
     other: &frames::Message,

@@ -228,8 +228,9 @@ fn sent_messages_get_the_changes_that_overtook_their_acknowledgements() {
             // changes are dropped when the outbox becomes empty, and none are kept while it is
             // empty.
             commit_durably(store, &[deletion(3, 3), queued(3, "c"), sent(3, "c")]);
-            // This message is newer than the deletion at its seq. The cluster must have reused the
-            // seq, so the deletion does not apply.
+            // Message "d" is newer than the deletion that names its seq. The cluster must have
+            // reused the seq, so the deletion is about an earlier message and must not be applied
+            // to "d".
             commit_durably(store, &[queued(200, "d"), deletion(4, 200), sent(200, "d")]);
             let text = |message: frames::Message| message.body.expect("a body").text;
             let texts: Vec<_> = history(store).messages.into_iter().map(text).collect();
@@ -286,7 +287,8 @@ fn decrypted_content_survives_redelivery_and_plaintext_edits() {
             ..encrypted(1)
         };
         commit_durably(store, &[to_record(decrypted), to_record(encrypted(1))]);
-        // This device's own message, delivered encrypted both before and after its acknowledgement.
+        // Now test this device's own message. It is delivered in encrypted form twice: once before
+        // its acknowledgement, and once after.
         commit_durably(store, &[Record::Queued { ticket: 1, conversation, request: request("a") }]);
         let device = anna().device.0;
         let own = frames::Message { device, message_id: "a".into(), ..encrypted(2) };

@@ -271,7 +271,8 @@ impl ClientTask {
         }
         let found =
             self.store_writer.run_blocking(move |store| store.relations(conversation, first, last));
-        // A client without a store has no relations.
+        // A client without a store has no stored relations (edits and reactions), so use an empty
+        // list.
         let found = found.await.unwrap_or_default();
         relations::fold(messages, found, self.core.keys_mut().as_deref());
     }

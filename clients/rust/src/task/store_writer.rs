@@ -183,15 +183,15 @@ impl StoreWriter {
         Ok(conflicts)
     }
 
-    /// Returns the stored message at `seq`, if any.
+    /// Returns the stored message with this `id`, if any.
     pub(super) async fn message(&mut self, id: chat::CanonicalId) -> Option<frames::Message> {
         // Ignore read errors: a broken store also fails the next write, which stops the client.
         self.run_blocking(move |store| timeline::message(store, id)).await.ok()?
     }
 
-    /// Narrows the range of messages that a read confirmation reports as unreadable. It removes the
-    /// messages that `user` can read on this device. If the store cannot be read, the range is left
-    /// as it is.
+    /// Narrows the range of messages that a read confirmation reports as unreadable, by removing
+    /// those that `user` can read on this device. If the store cannot be read, the range is left as
+    /// it is.
     pub(super) async fn narrow_unreadable(&mut self, user: UserId, confirm: &mut frames::Confirm) {
         let Ok(conversation) = ConversationId::from_bytes(&confirm.conversation) else { return };
         let Some(range) = confirm.unreadable.first() else { return };

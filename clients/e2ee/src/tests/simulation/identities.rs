@@ -136,8 +136,8 @@ impl Simulation {
         assert!(self.serve_request(index));
     }
 
-    /// Makes the node serve the device although it has no session, and treat the device's user as a
-    /// member.
+    /// Makes the simulated node treat the device at `index` as signed in, even if the device is an
+    /// impostor without a session. Also adds the device's user to the members.
     pub(crate) fn admit(&mut self, index: usize) {
         self.devices[index].is_signed_out = false;
         self.members.insert(self.devices[index].identity.user.clone());

@@ -63,7 +63,8 @@ impl Simulation {
         self.devices[index].written_bytes
     }
 
-    /// Returns the texts that the device would now show as from an unapproved device.
+    /// Returns the texts of the decrypted messages that the device would now mark as sent by an
+    /// unapproved device.
     pub(crate) fn marked_texts(&self, index: usize) -> Vec<String> {
         let device = &self.devices[index];
         let mut messages = device.decrypted.clone();

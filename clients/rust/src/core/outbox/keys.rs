@@ -52,7 +52,8 @@ impl Outbox {
         &self.relation_targets
     }
 
-    /// Fails a message as if the cluster had refused it, unless it is in flight.
+    /// Fails a queued message with `problem`, as if the cluster had refused it. Does nothing if the
+    /// message is in flight.
     pub(in crate::core) fn refuse(
         &mut self,
         ticket: Ticket,

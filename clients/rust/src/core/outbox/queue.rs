@@ -28,7 +28,7 @@ pub(super) struct PendingSend {
     pub(super) state: SendState,
     /// The number of attempts that were written.
     pub(super) attempts: u32,
-    /// The number of attempts that may have been stored.
+    /// The number of attempts whose outcome is not known. The cluster may have stored any of them.
     pub(super) unresolved: u32,
     /// When an attempt last ended without a known outcome, for example because its connection was
     /// lost.
@@ -137,14 +137,17 @@ impl SendQueue {
         self.persisted = (next_order, highest_order);
     }
 
-    /// Resets the numbering after a history rewrite, which may have lost stored messages.
+    /// Resets the numbering after the conversation's history was rewritten. The cluster may have
+    /// lost messages that it had stored, so the known order numbers are no longer valid.
     pub(super) fn reset_numbering(&mut self) {
         self.invalidate_numbering();
         self.highest_order = 0;
     }
 
-    /// Gives the most recently queued message the order number that the store saved for it. The
-    /// message is sent with that number only if the numbering is still known.
+    /// Gives the most recently queued message the order number that the store saved for it.
+    ///
+    /// The message is sent with that number only if the queue knows its `next_order`. Otherwise the
+    /// message is left unnumbered for now.
     pub(super) fn restore_order(&mut self, order: Option<OrderNumber>) {
         let numbering_known = self.next_order.is_some();
         let index = self.sends.len().checked_sub(1).expect("a message was just pushed");
@@ -165,9 +168,9 @@ impl SendQueue {
             self.persisted = (next, highest_order);
             records.push(Record::OrderCounter { conversation, next, highest: highest_order });
         }
-        // Once the numbering has been invalidated, an order number from an earlier generation is
-        // never sent again, whatever happened to the attempt that used it. A message that still has
-        // such a number is therefore saved without one.
+        // Invalidating the numbering starts a new generation. An order number from an earlier
+        // generation is never sent again, whatever happened to the attempt that used it. So if a
+        // message still has such a number, save the message as having no number.
         let generation = self.generation;
         let current_order =
             |send: &PendingSend| send.request.order.filter(|_| send.generation == generation);
@@ -207,16 +210,16 @@ impl SendQueue {
         for index in 0..self.sends.len().min(PIPELINE_MAX) {
             let send = &mut self.sends[index];
             match send.state {
-                // This message was numbered in an earlier generation, so later messages must wait
-                // for its response.
+                // This message is still in flight with an order number from before the queue
+                // restarted its numbering. Later messages must wait for its response.
                 SendState::InFlight if send.generation != generation => return None,
                 SendState::InFlight => {}
                 SendState::Blocked => return None,
                 SendState::Ready if !can_send && !is_handshake(send.ticket) => return None,
                 SendState::Ready => {
                     if send.generation != generation {
-                        // Any order number that the message has is from an earlier generation, and
-                        // is no longer valid.
+                        // The queue has restarted its numbering since this message was last
+                        // handled, so any order number that the message has is no longer valid.
                         send.request.order = None;
                     }
                     send.generation = generation;
@@ -249,8 +252,9 @@ impl SendQueue {
         let before = &self.sends[before].request;
         let request = &self.sends[index].request;
         match (before.order, request.order) {
-            // The order numbers are not consecutive: the messages in between have already been
-            // acknowledged and have left the queue.
+            // There is a gap between the two order numbers, so the previous message in the queue is
+            // not the predecessor. The messages in the gap have already been acknowledged and have
+            // left the queue.
             (Some(before), Some(order)) if before.next() < order => self.last_stored,
             _ => Fingerprint::from_id(&before.message_id),
         }
@@ -329,7 +333,8 @@ impl SendQueue {
             send.state = SendState::Ready;
             self.invalidate_numbering();
         } else {
-            // An earlier message is waiting to be retried, and this one will follow it.
+            // An earlier message in the queue is waiting to be retried. This message will be sent
+            // again after that one.
             send.state = SendState::Ready;
         }
     }

@@ -1,4 +1,5 @@
-//! Tests of the core against a node that sends arbitrary numbers, in any order.
+//! Tests of the core against a hostile node, which sends frames in any order and with arbitrary
+//! values in their numeric fields.
 
 use proptest::prelude::*;
 

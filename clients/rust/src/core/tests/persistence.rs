@@ -443,8 +443,9 @@ impl<'a> Simulation<'a> {
             }
         };
         self.responses.push_back((run, conn, send, result));
-        // If the send arrived over another connection than the active one, the node delivers the
-        // stored message on the active connection, like any other message.
+        // The send may have arrived over an earlier connection, which is no longer the active one.
+        // The node then delivers the stored message on the active connection, like any other
+        // message.
         let elsewhere = run != self.run || self.active != Some(conn);
         if let (Some(active), true, [new]) =
             (self.active, elsewhere, &self.cluster.log[previous_len..])
@@ -680,11 +681,11 @@ fn permanent_refusal_is_committed_durably() {
     assert_eq!(sim.store.refusals().expect("the store is readable").len(), 1);
 }
 
-/// Builds a queue whose first message has no order number while the second has one. This happens
-/// because a late response tells the client the next order number.
+/// Builds a queue in which the first message has no order number, but the second has one. This
+/// happens when a late response tells the client the next order number.
 ///
-/// When the first message is retried, it would need a number below the second message's, but none
-/// is available.
+/// A retry of the first message would then need a number below that of the second message, but no
+/// such number is available.
 fn unnumbered_before_numbered() -> Simulation<'static> {
     let mut sim = memory_simulation();
     for _ in 0..5 {

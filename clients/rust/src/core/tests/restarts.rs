@@ -12,8 +12,8 @@ struct Scenario {
     harness: Harness,
     conn: ConnectionId,
     cluster: FakeCluster,
-    /// Whether to remove the predecessor from each send, so that the cluster can only check the
-    /// order numbers.
+    /// Whether to remove from each send the field that names the device's previous message. The
+    /// cluster can then check only the order numbers.
     unfenced: bool,
 }
 
@@ -68,11 +68,13 @@ impl Scenario {
     }
 }
 
-/// Returns the ids of the messages that the cluster stores when a client restarts with four sends
-/// in flight.
+/// Restarts a client while four sends are in flight, and returns the ids of the messages that the
+/// cluster stores in the end.
 ///
-/// The first send reaches the cluster before the restart. The third reaches it after the new run's
-/// message `m5`.
+/// Of the four sends, `m1` reaches the cluster before the restart, and `m4` never does. `m2` and
+/// `m3` reach it after `m5`, which is the first message of the restarted client.
+///
+/// If `unfenced` is set, the cluster ignores the predecessor that each send names.
 fn stored_after_a_restart(unfenced: bool) -> Vec<String> {
     let mut scenario = Scenario::new(unfenced);
     let old = scenario.delay(&["m1", "m2", "m3", "m4"]);

@@ -75,9 +75,10 @@ impl SecretSource for ConversationSnapshot {
 
     /// Always returns false, so the keyring treats every message as not shown yet.
     ///
-    /// The keyring uses this method to detect a replayed message. But the records of shown messages
-    /// are not copied into the snapshot, because there is one for each message. A node can
-    /// therefore make a notification appear twice, but it has other ways to do that anyway.
+    /// The keyring calls this method to detect a replayed message. The store has one record for
+    /// each message that was shown, and those records are not copied into the snapshot. A node
+    /// could therefore replay a message to make a notification appear twice. That is acceptable,
+    /// because a node has other ways to do the same.
     fn contains(&self, _: ConversationId, _: &[u8]) -> Result<bool, KeysError> {
         Ok(false)
     }

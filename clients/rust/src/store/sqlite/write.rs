@@ -74,8 +74,9 @@ pub(super) fn apply_record(
     match record {
         Record::Sent { ticket, receipt, epoch } => {
             let Some(send) = read::outbox_message(connection, *ticket)? else { return Ok(None) };
-            // Read the changes that arrived before this acknowledgement first. Deleting the outbox
-            // row fires the trigger `outbox_deleted`, which may delete them.
+            // Changes to this message may have arrived before its acknowledgement. Read them before
+            // deleting the outbox row, because the deletion fires the trigger `outbox_deleted`,
+            // which may delete those changes.
             let early = read::early_changes(connection, receipt.conversation, receipt.seq)?;
             execute(connection, "DELETE FROM outbox WHERE ticket = ?1", [ticket])
                 .map_err(store_error)?;
@@ -232,8 +233,10 @@ fn on_backup_synced(connection: &Connection, id: CanonicalId, mark: KeyBackupMar
     }
 }
 
-/// Deletes a channel's stored messages if the device has missed edits or deletions of them. That is
-/// the case unless `last_change` is the number of the last change that was applied.
+/// Applies a channel's head, in which `last_change` is the number of the channel's latest change.
+///
+/// If that differs from the number of the last change that this device applied, the device has
+/// missed edits or deletions. The channel's stored messages are then deleted.
 fn apply_channel_head(
     connection: &Connection,
     conversation: ConversationId,

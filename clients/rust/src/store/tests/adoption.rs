@@ -30,8 +30,8 @@ fn new_login_keeps_the_history_and_the_secrets() {
             ],
         );
         let secrets = [secret(b"synod/device", b"fffffffffffffffe"), trust];
-        // Even after a second adoption, `synod/device` still names the device that made the
-        // secrets.
+        // Devices 3 and 4 take over the store one after the other. Both times, the secret
+        // `synod/device` must still name the original device, which made the secrets.
         for device in [3, 4] {
             let mut state = store.load(&login(device)).expect("it is the same user");
             state.secrets.sort();
