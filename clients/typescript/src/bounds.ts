@@ -36,7 +36,7 @@ export function boundCount(value: unknown, max = COUNT_MAX): number {
   return typeof number === 'number' && number > 0 ? Math.min(Math.floor(number), max) : 0
 }
 
-/** Returns a time in milliseconds that can be formatted. */
+/** Limits `value` to the range of times, in milliseconds, that can be formatted as a date. */
 export function boundTime(value: unknown): number {
   return boundCount(value, TIME_MS_MAX)
 }
@@ -63,11 +63,11 @@ export function boundId(value: unknown): string {
 }
 
 /**
- * Throws unless `id` is a valid conversation id. This matters because keys in the store begin with
- * a conversation id.
+ * Throws unless `id` is a valid conversation id. The check matters because keys in the store begin
+ * with a conversation id.
  *
- * Throwing is safe here, because only a node can cause an invalid id. The sender of a message
- * cannot.
+ * It is safe to throw here. Only a node can produce an invalid id, so another user cannot trigger
+ * the error by sending a message.
  */
 export function checkConversationId(id: unknown): string {
   if (typeof id !== 'string' || !/^[0-9a-f]{32}$/.test(id))
@@ -106,7 +106,7 @@ type Content = Pick<
   'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'thread' | 'linkPreview'
 >
 
-/** Bounds the fields that a sender chooses. */
+/** Limits the size of each field whose value the message's sender chooses. */
 export function boundContent<T extends Content>(content: T): T {
   const { text, custom, uris, attachments, replyTo, thread, linkPreview } = content
   return {

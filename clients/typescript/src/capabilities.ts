@@ -41,9 +41,9 @@ export function can(conversation: Conversation, capability: Capability): boolean
 /**
  * Returns the capabilities of an ordinary conversation, for use when the cluster has reported none.
  *
- * That happens if the conversation does not exist yet, its entry has not arrived, or version 0.2
- * sent or stored that entry. The result omits `pin` and `mention_all`, which version 0.2 does not
- * have.
+ * That happens in three cases: the conversation does not exist yet, its list entry has not arrived,
+ * or the entry comes from version 0.2 (a node sent it, or this device stored it). The result omits
+ * `pin` and `mention_all`, which version 0.2 does not have.
  */
 function assumedCapabilities({ kind, role, canPost }: Conversation): Capability[] {
   if (kind === 'direct') return [...ALWAYS, ...WITH_POST, 'retention', 'encrypt']

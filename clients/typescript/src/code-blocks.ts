@@ -17,7 +17,8 @@ export function closeCodeBlock(text: string): string {
     else if (line.trimEnd().endsWith('```')) opening = undefined
   }
   if (opening === undefined) return text
-  // The cut may have come in the middle of the closing backticks.
+  // The text may have been cut off in the middle of the closing backticks. Drop the last line if it
+  // is blank or has only one or two backticks.
   if (/^`{0,2}$/.test(lines.at(-1)!.trim())) lines.pop()
   const hasCode = lines.slice(opening + 1).some((line) => line.trim())
   if (!hasCode) return lines.slice(0, opening).join('\n').trimEnd()

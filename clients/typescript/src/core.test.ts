@@ -284,8 +284,8 @@ describe('sending', () => {
       ).toBe(11_250)
       for (const { core, first } of [connected(tried()), connected(handshake())])
         expect(refuse(core, first, 'blocked', 0)).toBe(11_250)
-      // A tried message also fails only after this delay if it was missing when the outbox was
-      // first loaded, as happens while it waits for keys.
+      // The same delay applies to a message that was already tried, but was missing when the outbox
+      // was first loaded. A message is missing in this way while it waits for keys.
       const { core } = connected()
       expect(refuse(core, load(core, 0, tried()), 'blocked', 0)).toBe(11_250)
     })
@@ -377,8 +377,8 @@ describe('sending', () => {
         stored.push(message.id)
     }
     const delayed = sends(connected(outgoing('one', 0)).first)[0] as Sent
-    // The page is reloaded and sends the message again. That second attempt is refused at a time
-    // when the delayed first attempt should already have reached the cluster.
+    // The page is reloaded and sends the message again. This second attempt is refused only after
+    // 10 s, by which time the delayed first attempt should have reached the cluster.
     const { core, first } = connected(outgoing('one', 0, { tried: true }), outgoing('two', 1))
     respond(core, sends(first)[0] as Sent, { problem: problem('not_allowed') }, 10_000)
     arrive(

@@ -214,8 +214,10 @@ const FALLBACK_NODES_MAX = 3
  */
 const OUTAGE_WINDOW_MS = 12_000
 /**
- * During an outage, the client waits for a random time between half and all of this delay before it
- * moves to another node. A node closes the connection five seconds after `goAway`.
+ * The longest time that the client waits during an outage before it moves to another node. The
+ * actual delay is random, between half and all of this value.
+ *
+ * A node closes the connection five seconds after it has sent `goAway`.
  */
 const OUTAGE_DELAY_MS = 5_000
 const UNAVAILABLE = localProblem('unavailable', 'No node can serve requests at the moment.', {
@@ -230,8 +232,8 @@ const UNAUTHENTICATED = 4401
  */
 const KEY_REFUSAL_CODES = new Set(['stale_epoch', 'stale_members', 'rekey_due', 'encrypted_only'])
 /**
- * Refusals that may not apply to another attempt of the same message, because they depend on state
- * that can change back, or on which node was asked.
+ * The codes of refusals that another attempt of the same message may not get. Such a refusal
+ * depends on state that can change back, or on which node was asked.
  */
 const REVERSIBLE_CODES = new Set([
   'not_a_member',
@@ -290,8 +292,8 @@ export class Core {
   /** Time of the first `not_a_member` refusal, by message id. */
   readonly #notMemberSince = new Map<string, number>()
   /**
-   * For each attempted message, by id: the last time that the client lost the outcome of an attempt
-   * to send it. The value is -Infinity if that has never happened.
+   * For each message that has been attempted, by message id: when the client last lost track of the
+   * outcome of an attempt to send it. The value is -Infinity if that has never happened.
    */
   readonly #lostAt = new Map<string, number>()
   /** When the outbox was first loaded. */
@@ -314,9 +316,11 @@ export class Core {
   /** The channels whose head arrived on this connection. */
   readonly #channels = new Set<ConversationId>()
   /**
-   * For each conversation with a gap, the seq of the head that arrived on this connection. The
-   * entry is kept while some messages before the head are neither stored nor read. Channels are not
-   * included.
+   * The conversations in which the node skipped messages on this connection, and sent only the
+   * latest seq (a head). The value is that seq.
+   *
+   * An entry is kept while some of the messages before the head are neither stored nor read.
+   * Channels are not included.
    */
   readonly #gaps = new Map<ConversationId, number>()
   /**
@@ -327,7 +331,10 @@ export class Core {
   #caughtUp = false
   #renewAt = Infinity
   #fallbackNodes: string[] = []
-  /** The connected node, and the node that sent `goAway` or could not serve; 0 for none. */
+  /**
+   * `#node` is the id of the connected node. `#drainingNode` is the id of the node that the client
+   * is leaving, because that node sent `goAway` or could not serve. In both, 0 means none.
+   */
   #node = 0
   #drainingNode = 0
   /**
@@ -383,8 +390,11 @@ export class Core {
   }
 
   /**
-   * Returns the seq of a conversation's head if there is still a gap before it, which means that
-   * some skipped messages are neither stored nor read.
+   * Returns the seq of the conversation's head if there is a gap before it, and otherwise
+   * undefined.
+   *
+   * A node may send only the head (the latest seq) instead of a backlog of messages. The gap lasts
+   * while some of those skipped messages are neither stored nor read.
    */
   gapBefore(conversation: ConversationId): number | undefined {
     return this.#gaps.get(conversation)
@@ -404,7 +414,8 @@ export class Core {
         break
       case 'dialFailed':
         this.#closeReason = event.problem
-        // If an older connection is still up, retry only when it closes.
+        // The dial has failed. If an older connection is still up, do not dial again until that
+        // connection closes.
         if (this.#state === 'off') this.#onClosed(0, now)
         this.#dialling = false
         break
@@ -466,9 +477,10 @@ export class Core {
     this.#messages = messages
     this.#ops = ops
     this.#outboxStale = false
-    // Remove the `#lostAt` entries of messages that are no longer queued, but only once their lost
-    // attempt can no longer be stored. A message that is missing from `messages` may still be in
-    // the outbox, waiting for encryption keys.
+    // Clean up `#lostAt`. Remove a message's entry only if the message is no longer queued, and the
+    // cluster can no longer store its lost attempt. The first condition alone is not enough: a
+    // message that is missing from `messages` may still be in the outbox, waiting for encryption
+    // keys.
     const queued = new Set(messages.flatMap(({ id, failed }) => (failed ? [] : id)))
     for (const id of this.#lostAt.keys())
       if (!queued.has(id) && !this.#mayStillBeStored(id, now)) this.#lostAt.delete(id)
@@ -476,8 +488,9 @@ export class Core {
       // If a message is marked as `tried`, the previous run of the client may have sent it just
       // before it stopped. Treat that as an attempt with a lost outcome.
       //
-      // A handshake is marked as `tried` even when it is new. So for a handshake, the mark points
-      // to a previous run only when the outbox is first loaded.
+      // Handshakes are an exception, because even a new handshake is marked as `tried`. A handshake
+      // counts as sent by the previous run only if it is in the outbox when the outbox is first
+      // loaded.
       if (tried && !failed && !this.#lostAt.has(id) && (isFirst || !sealed?.handshake))
         this.#lostAt.set(id, this.#loadedAt)
     }
@@ -713,9 +726,9 @@ export class Core {
         break
       case 'caughtUp':
         this.#caughtUp = true
-        // If the node sent heads instead of messages, sync the conversation list again to get the
-        // previews of those messages. A head has no preview, and it may be newer than the list
-        // changes that were fetched on connecting.
+        // The node may have skipped the missed messages of some conversations, and sent only their
+        // heads. A head has no message preview, and it may be newer than the list changes that were
+        // fetched on connecting. So sync the conversation list again to get the previews.
         if (this.#gaps.size > 0) this.#actions.push({ type: 'syncList' })
         for (const conversation of this.#readSeqs.keys()) this.#confirmRead(conversation, now)
         break
@@ -1004,7 +1017,7 @@ export class Core {
 
   /**
    * Sends the list of watched users. The frame is not tracked as a request in flight, because a
-   * node only responds to its tag if it rejects the list.
+   * node sends no response if it accepts the list. Only a rejection carries the frame's tag.
    */
   #sendWatch(): void {
     this.#watchRetryAt = Infinity

@@ -65,9 +65,8 @@ const OUTBOX_RECORD_TYPES = new Set<StoreRecord['type']>([
  */
 const KEY_REQUESTS_MAX = 4
 /**
- * The longest that loading the encryption module waits for the conversation list, counted from when
- * the backlog of messages has been delivered. If the list arrives sooner, the module is loaded
- * then.
+ * Loading the encryption module waits for the conversation list to arrive. This is the longest that
+ * it waits, counted from when the backlog of messages has been delivered.
  */
 const MODULE_DELAY_MS = 2_000
 
@@ -118,8 +117,10 @@ export class Engine {
   /** When the engine last asked `#keys` which requests it needs to send, by the monotonic clock. */
   #keysFinishedAt = 0
   /**
-   * Encryption work takes turns with other events. This is the time at which its next turn starts
-   * even if events are waiting. It is set when the first event after the previous turn is handled.
+   * The latest time at which the next turn of encryption work starts.
+   *
+   * Encryption work takes turns with other events. It waits while events are queued, but only until
+   * this time. The time is set when the first event after the previous turn is handled.
    */
   #keyTurnAt = Infinity
   /** Encrypted conversations that `#keys` may not know about yet. */
@@ -530,9 +531,10 @@ export class Engine {
         continue
       const { frame } = action
       const row = await this.store.conversation(frame.conversation)
-      // The core repeats its confirmations on each new connection, even if the user has read
-      // nothing new. Meanwhile, another device may have marked the conversation as unread. If the
-      // repeated confirmation were sent as a read, it would remove that mark.
+      // Do not send this confirmation as a read if that would wrongly remove an unread mark. The
+      // core repeats its confirmations on each new connection, even if the user has read nothing
+      // new. Meanwhile, another device may have marked the conversation as unread, and a repeated
+      // read would remove that mark.
       const keepsMark = row?.markedUnread && !justRead.has(frame.conversation)
       if (keepsMark || frame.seq <= (row?.acknowledgedRead ?? 0)) {
         frame.read = false
@@ -622,7 +624,8 @@ export class Engine {
     this.#keyRequestsInFlight += 1
     const response = await this.rest.executeKeyRequest(request, this.me)
     // The refusal may mean that the conversation no longer exists. Fetch its list entry to find
-    // out. Without that, its queued messages would wait for keys forever.
+    // out. Otherwise the messages that are queued for a deleted conversation would wait for keys
+    // forever.
     if (response.kind === 'refused' && (request.kind === 'groupInfo' || request.kind === 'roster'))
       this.#list.fetchEntry(request.id, 'changed')
     this.#keyRequestsInFlight -= 1
@@ -688,7 +691,8 @@ export class Engine {
         address ? `https://${address}` : this.rest.origin,
       )
       conn = await connect(origins, (origin) => this.rest.webTransport(origin), this.network)
-      // Refresh the token, if due, at the node that responded.
+      // If the token is due for a refresh, refresh it at the node that has just accepted the
+      // connection.
       const session = await this.rest.session(conn.origin)
       const resume = await this.store.resumeToken()
       // Use the connection only if the session still belongs to this engine's device. A session of
@@ -710,8 +714,9 @@ export class Engine {
     this.#token = session.access
     this.#opened.push(conn)
     // Ignore this connection's frames once the next connection's `opened` event is queued. Handling
-    // that event drops the frames that are waiting for decryption. A later frame from this
-    // connection would then be processed although the frames before it were not.
+    // that event drops the frames that are waiting for decryption. If a later frame from this
+    // connection were still accepted, it would be processed although the frames before it had been
+    // dropped.
     conn.onFrame = (frame) => {
       if (conn === this.#conn && this.#opened.length === 0) this.dispatch({ kind: 'frame', frame })
     }
@@ -753,8 +758,9 @@ export class Engine {
   /**
    * Runs after a batch is stored.
    *
-   * If the batch mentions conversations whose list entry is missing, fetches those entries. If it
-   * has filled the gap of skipped messages before a conversation's head, tells the core.
+   * If the batch mentions conversations whose list entry is missing, this fetches those entries. If
+   * the batch has filled the gap of skipped messages before a conversation's head, this tells the
+   * core.
    */
   async #onRecorded(entries: StoreRecord[], updates: StoreUpdate[]): Promise<void> {
     if (updates.some(setsGroupRetention)) this.#list.onRetentionChanged()
@@ -912,8 +918,10 @@ function setsGroupRetention({ type, event }: StoreUpdate): boolean {
 }
 
 /**
- * Returns the number of events in the next batch. A batch ends before an `opened` event, so that
- * the frames which the batch sends go to the old connection that they are meant for.
+ * Returns the number of events in the next batch.
+ *
+ * A batch ends before an `opened` event, which announces a new connection. The frames that the
+ * earlier events produce are meant for the old connection, and must not be sent on the new one.
  */
 function batchLength(events: CoreEvent[]): number {
   let messages = 0

@@ -1,4 +1,5 @@
-// The error that calls reject with, and the plain record in which it is stored.
+// Defines `SynodError`, with which the SDK's calls reject, and `Problem`, the plain record in which
+// such an error is stored.
 
 /** Why a request failed. `code` is listed in docs/reference/protocol.md, Problem codes. */
 export interface Problem {
@@ -74,7 +75,10 @@ export function invalidResponse(cause?: unknown): SynodError {
   )
 }
 
-/** A node answered a sign-in or a renewal with the session of another user or device. */
+/**
+ * Returns the error for a sign-in or a renewal that a node answered with the session of another
+ * user or device.
+ */
 export function sessionMismatch(): SynodError {
   return new SynodError(
     localProblem(

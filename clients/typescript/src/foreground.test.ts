@@ -38,7 +38,10 @@ function openTab(name: string | undefined): Foreground {
   return tab
 }
 
-/** Opens a hidden leader tab, and returns a function that waits for the shared state. */
+/**
+ * Opens a leader tab that is in the background. Returns a function that waits until the background
+ * state that all tabs share equals `isBackground`.
+ */
 function hiddenLeader(): (isBackground: boolean) => Promise<void> {
   const leader = openTab('shared')
   leader.setBackground(true)

@@ -14,7 +14,10 @@ import { CHUNK_ROWS } from './tables.js'
  * skipped range costs an extra request to the storage.
  */
 const RUN_MESSAGES_MIN = 8
-/** The most chunks that one call reads in each direction to find the end of a run. */
+/**
+ * The maximum number of chunks of stored messages that one call reads in each direction, to find
+ * where a run of hidden messages ends.
+ */
 const CHUNKS_MAX = 10
 
 export interface RunSource {
@@ -48,7 +51,10 @@ export class HiddenRuns {
     )
   }
 
-  /** Returns the `seq` that is `count` messages later, not counting skipped ones. */
+  /**
+   * Returns the `seq` that lies `count` messages after `seq`. The messages that the window skips
+   * inside a hidden run are not counted.
+   */
   advance(seq: number, count: number): number {
     return this.seqAt(this.indexOf(seq) + count)
   }

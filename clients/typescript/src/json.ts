@@ -1,4 +1,4 @@
-// Checks that keep a caller's data from changing silently on its way to the cluster.
+// Checks that reject a caller's data if it would be changed silently on its way to the cluster.
 
 import { invalid } from './errors.js'
 

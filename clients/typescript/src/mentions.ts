@@ -49,7 +49,10 @@ export function sanitizeMentions(mentions: readonly string[] = []): string[] | u
   return valid.length > 0 ? valid.sort() : undefined
 }
 
-/** Returns a caller's list as the cluster stores it: sorted, and without duplicates. */
+/**
+ * Checks the mentions that the caller has given. Returns them as the cluster stores them: sorted,
+ * and without duplicates.
+ */
 export function checkMentions(mentions: readonly string[] = []): string[] | undefined {
   const distinct = Array.isArray(mentions) ? [...new Set<string>(mentions)] : undefined
   if (!distinct?.every(isValidId) || distinct.length > MENTIONS_MAX)

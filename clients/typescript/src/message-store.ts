@@ -201,8 +201,8 @@ async function dropPlaintext(tx: Tables, position: Position): Promise<void> {
 }
 
 /**
- * Drops the content of the relations whose target's `seq` is at least `from` and less than `to`.
- * The relations stay hidden.
+ * Drops the content of the relations (encrypted edits and reactions) that refer to a message whose
+ * `seq` is at least `from` and less than `to`. The relations stay hidden.
  */
 function dropRelations(tx: Tables, id: ConversationId, from: number, to: number): Promise<void> {
   return tx.relations.forEach(between(id, from, to), async (relation) => {

@@ -30,7 +30,10 @@ export class LiveQuery<T extends { loading: boolean }> implements Loadable<T> {
   #unsubscribe: (() => void) | undefined
   #retryTimer: ReturnType<typeof setTimeout> | undefined
 
-  /** `read` returns undefined if its result is already out of date. */
+  /**
+   * `read` loads the current value. It returns undefined if the value that it has loaded is already
+   * out of date, and nothing is published for that call.
+   */
   constructor(
     private readonly source: ChangeSource,
     initial: T,

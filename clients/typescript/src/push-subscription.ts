@@ -6,7 +6,10 @@ import { localProblem, SIGNED_OUT, SynodError } from './errors.js'
 import type { RestClient } from './rest.js'
 import type { Session } from './store.js'
 
-/** What this module uses of a `ServiceWorkerRegistration`, so that its types need no DOM library. */
+/**
+ * The parts of a `ServiceWorkerRegistration` that this module uses. They are declared here so that
+ * the module's types do not need TypeScript's DOM library.
+ */
 export interface PushWorker {
   readonly pushManager?: {
     getSubscription(): Promise<WorkerSubscription | null>

@@ -48,8 +48,8 @@ function isCount(value: unknown): value is number {
  * Returns the stored conversation. Resolves to undefined if this browser does not know it yet, if
  * nobody is signed in, or if the storage fails.
  *
- * `storageName` is the name of the client's `indexedDbStorage`. The default is that of a client
- * without `userId` whose `url` is the page's origin.
+ * `storageName` is the name of the client's `indexedDbStorage`. You can omit it if the client was
+ * created without `userId` and its `url` is the page's origin.
  */
 export async function findConversation(
   id: ConversationId,

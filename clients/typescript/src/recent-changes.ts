@@ -4,10 +4,11 @@
 // arrive later without the change, and nothing would correct that copy. So such changes are kept
 // and applied when the message arrives.
 //
-// There are two such responses. A response to a conversation list request carries each
-// conversation's last message. That request does not survive a reload, so the changes for it are
-// kept in memory. The other is the acknowledgement of a message in the outbox. The outbox is
-// stored, so the changes for it are kept in the store.
+// Two kinds of response carry a message:
+// - The response to a conversation list request has each conversation's last message. Such a
+//   request does not survive a reload, so the changes to these messages are kept in memory.
+// - The acknowledgement of a message in the outbox. The outbox is stored, so the changes to these
+//   messages are kept in the store.
 
 import type { ConversationId } from './ids.js'
 import {
@@ -50,12 +51,12 @@ export class RecentChanges {
   }
 
   /**
-   * Applies the kept changes to the pins and the last message of a conversation from the cluster's
-   * list.
+   * Takes a conversation from the cluster's list, and applies the recent changes that it does not
+   * reflect yet to its pins and its last message.
    *
-   * It also advances `changes`, the number of the last change that the conversation reflects. That
-   * counter advances over consecutive changes only. It stops before the first change that is
-   * missing or that is not about a message.
+   * This also advances `changes`, the number of the last change that the conversation reflects. The
+   * number advances over consecutive changes only: it stops before the first change that is missing
+   * or that is not about a message.
    */
   applyToListed(listed: Conversation): Conversation {
     let { changes, lastMessage } = listed
@@ -74,8 +75,9 @@ export class RecentChanges {
 }
 
 /**
- * Keeps a change to a message that is not stored yet, if that message could be one of this device's
- * messages that are still in the outbox.
+ * Keeps a change whose target message is not stored yet, so that it can be applied later. The
+ * change is kept only if its target could be one of this device's own messages that are still in
+ * the outbox.
  */
 export async function keepEarlyChange(tx: Tables, change: Change): Promise<void> {
   if (!(await sendingConversations(tx)).has(change.conversation)) return
@@ -92,8 +94,11 @@ export async function withEarlyChanges(tx: Tables, sent: Message): Promise<Messa
 }
 
 /**
- * Drops the kept changes that no message in the outbox can need. Also drops those of the
- * conversation `rewritten`, whose history was rewritten.
+ * Removes the stored early changes that are no longer needed.
+ *
+ * A change is kept only if its conversation still has a message in the outbox that has not failed.
+ * If `rewritten` is given, that conversation's history was rewritten, and all its changes are
+ * removed too.
  */
 export async function pruneEarlyChanges(tx: Tables, rewritten?: ConversationId): Promise<void> {
   const changes = await tx.meta.get('earlyChanges')
@@ -112,8 +117,9 @@ async function sendingConversations(tx: Tables): Promise<Set<ConversationId>> {
 }
 
 /**
- * Applies a change to a message, unless the change is older than the message. Such a change dates
- * from before a restore of the cluster, when another message had this seq.
+ * Applies a change to a message, unless the change is older than the message. An older change was
+ * made before the cluster was restored, and refers to a different message that had the same seq at
+ * that time.
  */
 function replay(message: Message, change: Change): Message {
   return change.at >= message.at && mayChange(change, message)

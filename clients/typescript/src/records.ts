@@ -181,7 +181,7 @@ export interface Message {
   custom?: CustomData | undefined
   /** The application's backend sent it as a notice. A user cannot set this. */
   system?: boolean | undefined
-  /** The `seq` of the message that it answers; 0 for none. */
+  /** The `seq` of the message that this message replies to, or 0 if it is not a reply. */
   replyTo: number
   /** The `seq` of the root of its thread. */
   thread?: number | undefined
@@ -237,21 +237,30 @@ export interface Message {
   signer?: Signer | undefined
   /** @internal The device that signed the edit whose text the message now shows. */
   editSigner?: Signer | undefined
-  /** @internal The signers of its encrypted reactions. */
+  /**
+   * @internal For each encrypted reaction to this message, the user who reacted and the device that
+   * signed the reaction.
+   */
   reactionSigners?: { user: string; signer: Signer }[] | undefined
   /**
    * @internal Set if the message is an encrypted edit or reaction. Timelines hide such a message,
    * and apply it to its target.
    */
   relation?: Relation | undefined
-  /** @internal The sender marked the ciphertext as a relation. Nothing authenticates this. */
+  /**
+   * @internal Whether the sender marked the ciphertext as a relation (an encrypted edit or
+   * reaction). The mark is not authenticated.
+   */
   silent?: boolean | undefined
   /**
    * @internal Set if the conversation's history was rewritten, and the device already had this
    * encrypted message before the rewrite.
    */
   isRepeated?: boolean | undefined
-  /** @internal The encoded plaintext, until the store moves it to its own table. */
+  /**
+   * @internal The encoded plaintext of the message. It is set only until the store moves it to the
+   * separate table of plaintexts.
+   */
   body?: Uint8Array | undefined
   /** @internal The ciphertext, until it is processed. Never stored. */
   sealed?: EncryptedPayload
@@ -264,7 +273,10 @@ export interface Message {
 /** An entry of the conversation list, with all of the conversation's cursors. */
 export interface Conversation {
   id: ConversationId
-  /** A channel's peer is `group(groupId)`. */
+  /**
+   * The user or group that the conversation is with. For a channel, this is `group(groupId)`, as
+   * for a group.
+   */
   peer: Peer
   kind: 'direct' | 'group' | 'channel'
   /** The group's name, or the other user's id. */
@@ -332,8 +344,9 @@ export interface Conversation {
   /** All other members have received this user's messages up to this sequence number. */
   deliveredToAll: number
   /**
-   * All other members have read this user's messages up to this sequence number, except those in
-   * `unreadable`. Use `deliveryState`.
+   * All other members have read this user's messages up to this sequence number. The messages in
+   * `unreadable` are an exception, and do not count as read. To get the state of one message, use
+   * `deliveryState`.
    */
   readByAll: number
   /** Messages that another member could not decrypt. */
@@ -359,7 +372,7 @@ export interface Conversation {
   hidden?: boolean | undefined
   /** The `seq` of each pinned message, ascending. `messages.pins` returns the messages. */
   pins?: number[] | undefined
-  /** It is at the top of this user's list. */
+  /** Whether the user has pinned the conversation to the top of their list. */
   pinned?: boolean | undefined
   /** The user has archived the conversation. It stays archived when messages arrive. */
   archived?: boolean | undefined
@@ -398,9 +411,10 @@ export interface Conversation {
   /** @internal The read cursor as the cluster last reported it. */
   acknowledgedRead?: number | undefined
   /**
-   * @internal No message up to this seq counts as unread, because the cluster reported an unread
-   * count of 0 when this was the last seq. That also covers the messages from before this user
-   * joined.
+   * @internal No message up to this seq counts as unread.
+   *
+   * This is the conversation's last seq at a time when the cluster reported an unread count of 0.
+   * The messages from before this user joined are therefore not counted either.
    */
   noUnreadUpTo?: number | undefined
   /** @internal Number of the last applied change. */
@@ -438,11 +452,14 @@ export interface Conversation {
   /** @internal When this device last received the channel's head, by the local clock. */
   headAt?: number | undefined
   /**
-   * @internal Set if this device has missed changes (such as edits) in a channel, because a head
-   * skipped them. It holds the last seq and the last change number of the most recent such head.
+   * @internal Set if this device has missed changes (such as edits) in a channel.
+   *
+   * A node can send a `ChannelHead` instead of the channel's backlog, and the device then never
+   * receives the changes up to that head. This field holds the last seq and the last change number
+   * of the most recent head that skipped any changes.
    */
   skipped?: { seq: number; change: number } | undefined
-  /** @internal `role` and `canPost` reflect the changes up to this number. */
+  /** @internal The number of the conversation's last change that `role` and `canPost` reflect. */
   roleAsOf?: number | undefined
 }
 
@@ -500,7 +517,7 @@ export interface PendingMessage {
   mentionAll?: boolean | undefined
   linkPreview?: LinkPreview | undefined
   thread?: number | undefined
-  /** A file has its `uri` once it is uploaded. */
+  /** The message's files. A file's `uri` is set once the file has been uploaded. */
   files: (MediaInfo & { name: string; type: string; size: number; uri?: string | undefined })[]
   /** When it was queued. */
   at: number
@@ -601,7 +618,10 @@ export interface OutgoingMessage {
   mentionAll?: boolean | undefined
   linkPreview?: LinkPreview | undefined
   thread?: number | undefined
-  /** The cluster may have stored it, so retries must use the same id and order number. */
+  /**
+   * Whether the cluster may already have stored this message. If so, retries must use the same id
+   * and order number.
+   */
   tried: boolean
   /** Set if it was refused permanently. */
   failed?: Problem
@@ -713,9 +733,9 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
     next.at = message.at
     next.lastMessage = message
     next.left = false
-    // If this message does not directly follow the last known one, count the messages in between as
-    // unread, as is done for the messages before a channel's head. This happens when the response
-    // to this device's own send arrives before the backlog of earlier messages.
+    // This message may not directly follow the last known one. For example, the response to this
+    // device's own send can arrive before the backlog of earlier messages. Count the messages in
+    // between as unread, as is done for the messages before a channel's head.
     if (old.listed && !old.left && old.last > 0)
       next.unread += Math.max(0, message.seq - 1 - Math.max(old.last, old.read))
     if (isControl(message)) {
@@ -901,8 +921,9 @@ function mergedMentions(old: Conversation, listed: Conversation): number {
 /** Merges an entry of the cluster's conversation list into the local one. */
 export function withListed(old: Conversation, listed: Conversation): Conversation {
   const { lastMessage } = listed
-  // Do not take the preview from an entry that lacks changes which this device has already applied.
-  // The node does not send those changes again, so nothing would correct the preview.
+  // The entry may lack changes, such as edits, that this device has already applied. Its
+  // `lastMessage` may then be out of date, so do not use it as the preview. The node does not send
+  // those changes again, so nothing would correct the preview.
   const lacksChanges = listed.changes < old.changes
   const isBehind =
     listed.last < old.last || lacksChanges || (lastMessage !== undefined && isControl(lastMessage))
@@ -915,7 +936,8 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
   const unexpired = (old.lastMessage?.seq ?? 0) >= listed.first ? old.lastMessage : undefined
   const { capabilities, managed, tags, avatar, otherMembers } = listed
   const settings = { capabilities, managed, tags, avatar, otherMembers }
-  // A user who leaves a channel and joins it again gets back the history that they had deleted.
+  // Detect that a deleted history has come back. This happens when a user deletes a channel's
+  // history for themselves, leaves the channel, and joins it again.
   const isRestored = listed.kind === 'channel' && (listed.clearedUpTo ?? 0) < (old.clearedUpTo ?? 0)
   return {
     ...withKind({ ...old, ...settings }, listed.kind, listed.posting),
@@ -977,14 +999,17 @@ export function mergeCopies(old: Message | undefined, received: Message): Messag
     return { ...received, chain, ...(old.relation && { relation: old.relation }) }
   // A decrypted message keeps its status and content, whatever a node sends later.
   const isSettled = old.encryption === 'opened'
-  // Keep the old copy if the received copy is plaintext, and the old one is encrypted or has more
+  // A plaintext copy must not replace an encrypted one. Nor may it replace a copy that has more
   // edits.
   const isStale = !received.encryption && (old.encryption || old.edits > received.edits)
   const latest = old.deleted || isSettled || isStale ? old : received
   return { ...latest, chain }
 }
 
-/** Whether the message is a handshake that the user is told about. */
+/**
+ * Whether the message is a handshake that is shown to the user as a notice, because it adds devices
+ * or is invalid.
+ */
 function hasNotice({ newDevices, encryption }: Message): boolean {
   return newDevices !== undefined || encryption === 'invalid'
 }
@@ -998,9 +1023,11 @@ function hasNotice({ newDevices, encryption }: Message): boolean {
 export function hasDiverged(old: Message | undefined, received: Message): boolean {
   if (!old) return false
   if (old.chain && received.chain) return old.chain !== received.chain
-  // Without both hash chain values, compare the message ids, unless either copy is a handshake.
-  // Divergence discards the stored history, so a node could otherwise hide a handshake by sending
-  // another message with the same seq.
+  // At least one copy has no hash chain value, so compare the message ids instead.
+  //
+  // Never report divergence here if either copy is a handshake. Divergence discards the stored
+  // history, so a node could hide a handshake from the user by sending another message with the
+  // same seq.
   const hasHandshake = [old, received].some((copy) => isHandshake(copy) || hasNotice(copy))
   return !hasHandshake && old.messageId !== received.messageId
 }
@@ -1062,7 +1089,10 @@ export function resetConversation(old: Conversation): Conversation {
   }
 }
 
-/** Returns the queued edits and reactions of encrypted conversations as operations. */
+/**
+ * Converts the queued messages that are edits or reactions into `MessageOp`s, and leaves out all
+ * others. In an encrypted conversation, edits and reactions are queued and sent as messages.
+ */
 export function relationOps(messages: OutgoingMessage[]): MessageOp[] {
   return messages.flatMap(({ id, conversation, relation, text, place }): MessageOp[] => {
     return relation
@@ -1232,8 +1262,11 @@ export function splitAtGaps(messages: Message[], next: (seq: number) => number):
 }
 
 /**
- * Returns the sequence number before which history must be fetched, or 0 if no fetch is needed. A
- * fetch is needed if `messages` has a gap, or has fewer than `wanted` messages below `before`.
+ * Returns the sequence number before which history must be fetched, or 0 if no fetch is needed.
+ *
+ * `messages` are the messages that the device has below the sequence number `before`. A fetch is
+ * needed if they have a gap, or if there are fewer than `wanted` and the conversation has older
+ * ones.
  */
 export function nextPageToFetch(
   conversation: Conversation,

@@ -3,11 +3,15 @@
 // Such an edit or reaction is a message with a `Relation`, which a device applies to the message
 // that it targets (docs/reference/end-to-end-encryption.md, Edits and reactions).
 //
-// Relations are kept in an index. The prefix of an index key holds the target's seq, the relation's
-// sender and kind, and the identity (sender and message id) that the relation claims for its
-// target. Of the relations with the same prefix, the latest is the one that takes effect. It is the
-// last row under that prefix, in whatever order the relations arrived. A relation that claims the
-// wrong identity for its target falls under a different prefix, and is never read.
+// Relations are kept in an index. The key of a relation starts with a prefix that consists of:
+//
+// - the seq of the target message
+// - the relation's sender and kind
+// - the sender and message id that the target has, according to the relation
+//
+// Of the relations with the same prefix, the latest one takes effect. It is always the last row
+// under that prefix, in whatever order the relations arrived. If a relation states the wrong sender
+// or message id for its target, it gets a different prefix and is never read.
 
 import { invalid } from './errors.js'
 import {
@@ -53,8 +57,8 @@ function fitsReaction(text: string): boolean {
 }
 
 /**
- * Returns the relation that carries out this user's edit or reaction. Throws if the other members
- * would ignore it.
+ * Builds the relation (an encrypted edit or reaction) for this user's operation on `target`. Throws
+ * if the other members would ignore that relation.
  */
 export function toRelation(
   { kind, text }: Pick<MessageOp, 'kind' | 'text'>,
@@ -110,8 +114,8 @@ export function unindexRelation(
 }
 
 /**
- * Applies to a message the latest relation of one kind from one sender. If no such relation
- * remains, this undoes the effect of any that was applied earlier.
+ * Updates `target` with the latest relation (encrypted edit or reaction) of this `kind` from
+ * `sender`. If no such relation remains, this undoes the effect of any that was applied earlier.
  */
 export async function withLatestRelation(
   tx: Tables,
@@ -150,7 +154,10 @@ export async function withLatestRelation(
     : target
 }
 
-/** Applies the relations that arrived before this copy of their target. */
+/**
+ * Returns `target` with the stored relations (encrypted edits and reactions) applied to it. These
+ * are the relations that arrived before this copy of the message did.
+ */
 export async function withRelations(tx: Tables, target: Message): Promise<Message> {
   const { conversation, seq } = target
   // Skip the lookup if this message is newer than the target of every stored relation. That is the

@@ -55,7 +55,10 @@ function problem(status: number, code: string): Response {
   return new Response(JSON.stringify({ code, detail: '', retryable: status >= 500 }), { status })
 }
 
-/** Issues one-minute tokens, with a clock that is `ahead` of the browser's. */
+/**
+ * Issues tokens that are valid for one minute. The issuer's clock runs `ahead` milliseconds ahead
+ * of the browser's clock.
+ */
 class Tokens {
   given = 0
 

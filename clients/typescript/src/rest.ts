@@ -345,7 +345,10 @@ export class RestClient {
     }
   }
 
-  /** Returns the session that the token callback provides; undefined if there is none. */
+  /**
+   * Calls the application's token callback, and returns the session for the token that it provides.
+   * Returns undefined if there is no callback, or if the callback returns null.
+   */
   async #requestToken(reason: TokenRequest['reason'], at: string): Promise<Session | undefined> {
     const { provider } = this.options
     if (!provider) return undefined
@@ -650,7 +653,8 @@ export class RestClient {
       const isHandshakeHidden = handshakeHidden === true
       return { kind: 'encrypted', epoch, groupInfo: decodeBase64(groupInfo), isHandshakeHidden }
     } catch (error) {
-      // Not encrypted, not created yet, or the cluster does not support encryption.
+      // These codes mean that the conversation is not encrypted, that it has not been created yet,
+      // or that the cluster does not support encryption.
       if (error instanceof SynodError && NOT_ENCRYPTED_CODES.has(error.problem.code))
         return { kind: 'notEncrypted' }
       throw error
@@ -685,8 +689,8 @@ export class RestClient {
   }
 
   /**
-   * Returns a user's key packages. With `needsIdentity`, also reports whether the key backup lacks
-   * that user's identity.
+   * Returns a user's key packages. If `needsIdentity` is set and the key backup has no identity for
+   * the user, the result's `noBackupAt` is set to the current time.
    */
   async listDevices(user: string, needsIdentity: boolean): Promise<DeviceListing> {
     const packages = await this.keyPackages(user)
@@ -837,7 +841,8 @@ export class RestClient {
     size: number,
     signal?: AbortSignal,
   ): Promise<number | undefined> {
-    // If all bytes have arrived, this request completes the upload.
+    // If the node already has all bytes, this request makes it complete the upload. So the timeout
+    // includes the time for copying the file to other nodes.
     const timeoutMs = REQUEST_TIMEOUT_MS + size / REPLICATED_BYTES_PER_MS_MIN
     for (let attempt = 0; attempt < OFFSET_ATTEMPTS_MAX; attempt += 1) {
       const auth = authHeaders(await this.#requireSession())
@@ -1080,8 +1085,9 @@ interface SearchPage extends MessagePage {
 }
 
 /**
- * Converts a message. Throws unless it belongs to one of the conversations of `me`, and to the
- * conversation `expected` if the request named one.
+ * Converts a message from its JSON form. Throws if the message does not belong to a conversation of
+ * the user `me`. If the request named a conversation, pass it as `expected`, and the message must
+ * then belong to that conversation.
  */
 function toMessage(from: JsonMessage, me: string, expected = from.conversationId): Message {
   if (from.conversationId !== expected) throw new RangeError('a message is of another conversation')

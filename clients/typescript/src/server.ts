@@ -39,7 +39,10 @@ type Operation<Path extends keyof paths, M extends Method> = NonNullable<paths[P
 type PathWith<M extends Method> = {
   [Path in keyof paths]: [Operation<Path, M>] extends [never] ? never : Path
 }[keyof paths]
-/** `Other` stands for content that is not JSON. */
+/**
+ * The type of a request's or response's content: its JSON value, `Other` if the content is not
+ * JSON, or `void` if there is none.
+ */
 type Content<Part, Other> = Part extends { content: { 'application/json': infer Value } }
   ? Value
   : Part extends { content: object }
@@ -111,13 +114,21 @@ export type FeedEvent = Omit<Schemas['Event'], 'type' | 'data'> &
     | { type: Exclude<Schemas['EventType'], MessageEventType>; data: Schemas['Event']['data'] }
   )
 
-/** `messageId` defaults to a random id. Pass your own to make a repeated call safe too. */
+/**
+ * A message to send.
+ *
+ * `messageId` defaults to a random id. If you pass your own, you can safely repeat the call,
+ * because the cluster stores only one message for each id.
+ */
 export type NewMessage = Omit<Body<'/v1/messages', 'post'>, 'messageId'> & { messageId?: string }
 
 /** What an edit replaces. An absent field is kept, and a `custom` of null removes the data. */
 export type MessageEdit = Omit<Body<'/v1/messages/{id}', 'patch'>, 'changeId'>
 
-/** `name` and `type` default to those of a `File`. */
+/**
+ * The options of an upload. If the content is a `File`, `name` and `type` default to the file's
+ * name and type.
+ */
 export interface UploadOptions {
   name?: string
   type?: string
@@ -125,7 +136,9 @@ export interface UploadOptions {
 }
 
 export interface ImportOptions {
-  /** Gets the number of lines that are stored so far, after each part. */
+  /**
+   * Called after each part of the import, with the number of lines that have been stored so far.
+   */
   onProgress?(lines: number): unknown
   signal?: AbortSignal
 }
@@ -144,7 +157,10 @@ export interface ServerOptions {
 export interface EventOptions {
   /** Where to resume. Without it, the feed starts when the iteration does. */
   cursor?: string | undefined
-  /** Gets the position after the events that the loop has finished with. Store it to resume there. */
+  /**
+   * Called with the feed position after the events that the caller's loop has finished handling.
+   * Store that position to resume from it later.
+   */
   onCursor?(cursor: string): unknown
   /** Ends the iteration. */
   signal?: AbortSignal
@@ -152,12 +168,18 @@ export interface EventOptions {
 
 const BACKOFF_INITIAL_MS = 100
 const BACKOFF_MS_MAX = 5_000
-/** Longer waits that a node asks for are left to the caller. */
+/**
+ * If a node asks the client to wait longer than this before a retry, the SDK throws the error
+ * instead of waiting.
+ */
 const RETRY_AFTER_MS_MAX = 30_000
 const EVENT_WAIT_SECONDS = 20
 const EVENT_PAGE_SIZE = 1_000
 const MEMBER_PAGE_SIZE = 1_000
-/** The time for a request with a `RawBody`: a minute, and what its bytes take at 100 kB/s. */
+/**
+ * The base timeout of a request with a `RawBody`. The time that the body takes to transfer at 100
+ * kB/s is added to it.
+ */
 const UPLOAD_TIMEOUT_MS = 60_000
 const UPLOAD_BYTES_PER_MS_MIN = 100
 /** How long one part of an import is retried while the cluster is unavailable. */
@@ -267,7 +289,10 @@ class Transport {
   }
 }
 
-/** Anything but JSON comes from a proxy, not from a node. */
+/**
+ * Parses a response body. A body that is not JSON must come from a proxy instead of a node, so it
+ * is reported as an unreachable node.
+ */
 function parseJson(text: string): unknown {
   try {
     return JSON.parse(text)
@@ -276,7 +301,10 @@ function parseJson(text: string): unknown {
   }
 }
 
-/** Calls reject with a `SynodError`, after retrying where that is safe. */
+/**
+ * Calls the REST API's routes. A failed call is retried where that is safe, and otherwise rejects
+ * with a `SynodError`.
+ */
 class Routes {
   /** @internal */
   constructor(
@@ -306,7 +334,10 @@ class UserClient extends Routes {
     })
   }
 
-  /** Shows the whole text so far to connected members, until `send` stores a message with this id. */
+  /**
+   * Shows an unfinished message to the connected members. Pass the whole text so far. It is shown
+   * until `send` stores a message with the same id.
+   */
   sendPartial(body: Body<'/v1/messages/partial', 'post'>): Promise<void> {
     return this.request('post', '/v1/messages/partial', { body, idempotent: true })
   }
@@ -354,7 +385,8 @@ class UserClient extends Routes {
     if (!body) throw invalid('content', 'must be bytes, a Blob, a stream or a string')
     const declared = type || body.type
     const headers = {
-      // The cluster would take a form apart, instead of storing it.
+      // Replace a `multipart/` type. The cluster would parse such a body as a form, instead of
+      // storing it as it is.
       'content-type': !declared || /^\s*multipart\//i.test(declared) ? BYTES_TYPE : declared,
       ...(name && {
         'content-disposition': `attachment; filename*=UTF-8''${encodeURIComponent(name).replace(/['()*]/g, (char) => `%${char.charCodeAt(0).toString(16)}`)}`,
@@ -436,7 +468,12 @@ class UserClient extends Routes {
     return this.request('get', '/v1/groups/{group}', { path: { group } })
   }
 
-  /** Adds users, 1,000 in each request. If it rejects, earlier requests have taken effect, and it is safe to repeat the call. */
+  /**
+   * Adds users to the group, with up to 1,000 users in each request.
+   *
+   * If one request fails, the promise rejects, but the users of the earlier requests stay added. It
+   * is safe to repeat the whole call.
+   */
   async addMembers(group: string, members: string[]): Promise<Schemas['GroupIds']> {
     let ids!: Schemas['GroupIds']
     for (const batch of memberBatches(members)) {
@@ -501,7 +538,7 @@ class ServerClient extends Routes {
     user: string,
     body: Body<'/v1/admin/users/{user}/sessions', 'post'> = {},
   ): Promise<Schemas['SessionTokens']> {
-    // A repetition can only leave a session that nobody uses.
+    // The request is safe to retry. At worst, a retry creates an extra session that nobody uses.
     return this.request('post', '/v1/admin/users/{user}/sessions', {
       path: { user },
       body,
@@ -534,7 +571,7 @@ class ServerClient extends Routes {
     return this.asUser(user).request('put', '/v1/users/me/avatar', { body: image })
   }
 
-  /** Also works while the user is suspended. */
+  /** Removes a user's avatar. This also works while the user is suspended. */
   removeUserAvatar(user: string): Promise<void> {
     return this.request('delete', '/v1/admin/users/{user}/avatar', { path: { user } })
   }
@@ -618,7 +655,12 @@ class ServerClient extends Routes {
     return this.request('post', '/v1/admin/groups', { body, idempotent })
   }
 
-  /** Iterates over all groups and channels, or those with an id's `prefix` or a `tag`. The calls below need no member or owner. */
+  /**
+   * Iterates over all groups and channels. `prefix` selects those whose id starts with it, and
+   * `tag` selects those that have the tag.
+   *
+   * The group methods below work on any group. They need not act as a member or an owner.
+   */
   async *groups({ prefix, tag }: { prefix?: string; tag?: string } = {}): AsyncGenerator<
     Schemas['GroupSummary'],
     void
@@ -725,7 +767,10 @@ class ServerClient extends Routes {
     }
   }
 
-  /** Returns one of a report's `files`, by its `uri` or its id. It outlasts its message, until the report is deleted. */
+  /**
+   * Downloads one of a report's `files`, given by its `uri` or its id. The file stays available
+   * until the report is deleted, even if the reported message is gone.
+   */
   downloadReportFile(id: string, uri: string): Promise<Blob> {
     return this.request('get', '/v1/admin/reports/{id}/files/{asset}', {
       path: { id, asset: uri.slice(uri.lastIndexOf('/') + 1) },

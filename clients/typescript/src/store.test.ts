@@ -537,7 +537,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await store.requestEncryption(A, bob)
     await store.signIn({ ...alice, device: '2' })
     expect(await store.keys.conversations([A])).toEqual([{ ...row, state: 'outside' }])
-    // The request belongs to the user, not the device.
+    // The request to encrypt belongs to the user, so it survives a sign-in as another device.
     expect(await store.keys.requests()).toMatchObject([{ id: A, peer: bob }])
   })
 

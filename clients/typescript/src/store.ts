@@ -127,7 +127,7 @@ interface Outbox {
 
 /** Changes that are shown as lines between messages. */
 const TIMELINE_CHANGE_KINDS = new Set(['renamed', 'role', 'added', 'removed', 'retention'])
-/** The largest group whose entry has `otherMembers`. */
+/** A group's list entry has `otherMembers` only if the group has at most this many members. */
 const SMALL_GROUP_MEMBERS_MAX = 4
 /** Capacity of the offline file cache; the oldest file is evicted first. */
 const FILES_MAX = 200
@@ -137,8 +137,9 @@ const FILES_MAX = 200
  */
 const EXPIRING_MAX = 100
 /**
- * The most messages that are examined one by one to lower the unread count when the read cursor
- * advances. Beyond that, the conversation's list entry corrects the count.
+ * When the read cursor advances, the store lowers the unread count by examining the newly read
+ * messages one by one. It examines at most this many. If there are more, the conversation's entry
+ * in the list from the cluster corrects the count.
  */
 const COUNTED_MAX = 1_000
 /**
@@ -243,7 +244,10 @@ export class Store {
     return this.#run('durable', (tx) => tx.clear())
   }
 
-  /** Reads every stored conversation. Anything that runs often uses the index instead. */
+  /**
+   * Reads every stored conversation. This is costly, so code that runs often uses the index of
+   * conversations instead.
+   */
   conversations(): Promise<Conversation[]> {
     return this.#run('read', (tx) => tx.conversations.getAll())
   }
@@ -465,9 +469,9 @@ export class Store {
     if (this.storage.persistent) return
     await this.#run('write', async (tx) => {
       const [row, backup] = await Promise.all([tx.conversations.get(id), activeBackup(tx)])
-      // In an encrypted conversation, keep the messages after the last read position that the
-      // cluster has acknowledged. A read confirmation reports any of those that are missing from
-      // the store as unreadable.
+      // In an encrypted conversation, keep every message after the last read position that the
+      // cluster has acknowledged. If one of them were dropped, the next read confirmation would
+      // report it as unreadable.
       const first = row?.encrypted ? Math.min(seq, (row.acknowledgedRead ?? 0) + 1) : seq
       if (first <= 1) return
       await forgetBefore(tx, id, first)
@@ -628,8 +632,9 @@ export class Store {
   dropObsoleteRelations(): Promise<StoreUpdate[]> {
     return this.#run('write', async (tx) => {
       const { messages, ops } = await readOutbox(tx)
-      // Go from last to first. Removing a message renumbers those after it, so this keeps the order
-      // numbers of the messages that are still to be visited valid.
+      // Go from the last message to the first. Removing a message renumbers the messages after it.
+      // In this direction, a removal never changes the order number of a message that is still to
+      // be visited.
       for (const { id, conversation, order, relation, tried } of messages.toReversed()) {
         if (!relation || tried) continue
         const isObsolete =
@@ -1012,9 +1017,9 @@ async function applyEntryFrame(
     const { markedUnread, clearedUpTo } = entry
     if (clearedUpTo !== undefined && clearedUpTo >= (row.clearedUpTo ?? 0)) {
       if (clearedUpTo !== row.clearedUpTo) await deleteUpTo(tx, row.id, clearedUpTo)
-      // Call `withCleared` even if the deletion was already known. A deleted conversation may have
-      // stayed in the list only because it was marked as unread, and must be hidden again when that
-      // mark is removed.
+      // Call `withCleared` even if this device already knew that the user had cleared the history.
+      // A cleared conversation may have stayed in the list only because it was marked as unread. If
+      // that mark has now been removed, the conversation must be hidden again.
       row = withCleared(row, clearedUpTo)
     }
     row = { ...row, markedUnread }
@@ -1056,9 +1061,11 @@ async function applyFailed(
   if (!message) return
   if (message.relation) return tx.outbox.delete(id) // Like any refused operation, it is not kept for a retry.
   await tx.outbox.put({ ...message, failed: problem })
-  // The cluster did not allow the user to post, so the stored role may be out of date. Forget it.
-  // This can happen because leaving and joining again resets a role without any change being
-  // delivered.
+  // The cluster did not allow the user to post, so the stored role may be out of date. Forget the
+  // role.
+  //
+  // A stored role can become outdated when the user leaves and joins again. That resets the role,
+  // and no change is delivered to say so.
   if (problem.code === 'posting_not_allowed')
     await updateConversation(tx, message.conversation, (old) => ({
       ...old,
@@ -1097,9 +1104,9 @@ async function applyRead(
 ): Promise<void> {
   const old = await tx.conversations.get(conversation)
   if (!old) return
-  // Not every message after the read cursor is unread: the user's own messages and deleted ones are
-  // not. So if the cursor stops before the last message, examine the messages that it passed to
-  // find the new unread count.
+  // If the read cursor stops before the last message, the new unread count cannot be computed from
+  // seqs alone. The user's own messages and deleted messages do not count as unread. So examine the
+  // messages that the cursor has just passed, and count the ones that were unread.
   const isPartial = old.read < seq && seq < old.last
   const passed = isPartial
     ? await tx.messages.getAll(
@@ -1158,7 +1165,8 @@ async function applyOpCompleted(
   await tx.operations.delete(id)
   const row = op && (await tx.conversations.get(op.conversation))
   if (row && problem?.code === 'encrypted_only') {
-    // The conversation became encrypted while the operation was queued.
+    // The conversation became encrypted while the operation was queued. Queue the operation again
+    // as an encrypted message.
     try {
       return await enqueueRelation(tx, row, op)
     } catch (error) {
@@ -1197,13 +1205,16 @@ async function applyMessages(
   // A history page includes every write that the cluster has acknowledged. So if it ends before the
   // last message that this device knows, the cluster has lost messages.
   if (page && page.last < page.before - 1) await discardHistory(tx, page.conversation, rewritten)
-  // Drop messages whose conversation id is that of a direct conversation between two other users.
-  // Such a message would be shown as a second conversation with its sender.
+  // Drop any message that belongs to a direct conversation between two other users. If it were
+  // stored, this user would see it as a second conversation with the message's sender.
   messages = messages.filter((message) => !isBetweenOthers(message, me))
   if (page?.changes) messages = await withOvertakingChanges(tx, messages, page.changes)
   messages = await applyBoundaries(tx, messages)
   const rows = new Map<string, Conversation>()
-  /** Conversations whose preview or unread count may depend on a message that is not their newest. */
+  /**
+   * Conversations whose preview and unread count must be computed again from the stored messages,
+   * because they may depend on a message other than the newest one.
+   */
   const inexact = new Set<ConversationId>()
   for (const [at, message] of messages.entries()) {
     const id = message.conversation
@@ -1219,9 +1230,9 @@ async function applyMessages(
     let received = withOwnPeer(message, me)
     const copy = await tx.messages.get(numbered(id, message.seq))
     if (hasDiverged(copy, message)) {
-      // `discardHistory` records the conversation's cursors as they were before the rewrite, and
-      // reads them from the store. They must include the earlier messages of this batch, so first
-      // write the row that is still pending in `rows`.
+      // `discardHistory` reads the conversation's cursors from the store, to record what they were
+      // before the rewrite. Those cursors must include the earlier messages of this batch. So first
+      // write the conversation's updated row, which so far exists only in `rows`.
       const pending = rows.get(id)
       if (pending) await tx.conversations.put(pending)
       await discardHistory(tx, id, rewritten)
@@ -1277,9 +1288,9 @@ async function withOvertakingChanges(
   changes: Change[],
 ): Promise<Message[]> {
   const last = changes.at(-1)
-  // If these changes are older than the last change that the conversation has applied, they are
-  // redeliveries. The page already reflects them, and applying them again could only undo later
-  // changes.
+  // If the conversation has already applied a later change than the last of `changes`, then
+  // `changes` are redeliveries. The page already reflects them, and applying them again could only
+  // undo later changes.
   if (!last || last.number < ((await tx.conversations.get(last.conversation))?.changes ?? 0))
     return messages
   return messages.map((message) =>
@@ -1288,8 +1299,8 @@ async function withOvertakingChanges(
 }
 
 /**
- * Discards a conversation's stored history, so that it is fetched again. This keeps messages from
- * before and after a rewrite of the history from being mixed.
+ * Discards a conversation's stored history, so that it is fetched again. If the cluster's history
+ * was rewritten, this keeps messages of the old and the new history from being mixed.
  */
 async function discardHistory(
   tx: Tables,
@@ -1352,8 +1363,8 @@ async function applyChange(
       )
       if (row && isUnread(row, old, me)) {
         const added = countMentions([now], me) - countMentions([old], me)
-        // Adjust the count of mentions, unless the fetched list entry already reflects this change
-        // and so includes it in its count. In an encrypted conversation the count is local, so it
+        // Adjust the count of mentions. Skip that if the count came from a list entry that already
+        // reflects this change. An encrypted conversation's count is computed on this device, so it
         // is always adjusted.
         if (added !== 0 && (row.encrypted || change.number > (row.listedChanges ?? 0)))
           await updateConversation(tx, conversation, (row) => ({
@@ -1438,23 +1449,24 @@ async function applyStored(
   const sent = await tx.outbox.get(entry.id)
   if (!sent) return
   await tx.outbox.delete(entry.id)
-  // Before the acknowledgement arrives, this device may already have received a copy of the
-  // message, or changes to it without the message itself.
+  // This device may have received a copy of the message before this acknowledgement. It may also
+  // have received changes to the message (such as reactions) without the message itself.
   const original = toStoredMessage(sent, me, entry.seq, entry.at)
   let copy = await tx.messages.get(numbered(sent.conversation, entry.seq))
   if (hasDiverged(copy, original)) {
     await discardHistory(tx, sent.conversation, rewritten)
     copy = undefined
   }
-  // Take the reactions from the stored copy only if the message is plaintext. An encrypted message
-  // only accepts encrypted reactions (relations), because a node could have forged the reactions in
-  // the copy.
+  // For a plaintext message, keep the reactions of the stored copy. For an encrypted message,
+  // ignore them, because a node could have forged them. An encrypted message accepts only reactions
+  // that are themselves encrypted (relations).
   const message =
     copy && !sent.sealed
       ? { ...original, reactions: copy.reactions }
       : await withEarlyChanges(tx, original)
-  // If a channel's head has skipped changes since the message was sent, they may have edited or
-  // deleted it. In that case, do not store this copy. A timeline fetches the message instead.
+  // In a channel, the node may have sent only the latest position (a head), and so skipped some
+  // changes. If that head is at or after this message, a skipped change may have edited or deleted
+  // the message. In that case, do not store this copy. A timeline fetches the message instead.
   const mayBeStale =
     entry.seq <= ((await tx.conversations.get(sent.conversation))?.skipped?.seq ?? 0)
   const stored = mayBeStale

@@ -35,8 +35,8 @@ type SendResult = MessageInitShape<typeof pb.SentSchema>['result']
 class ScriptedNode {
   isOnline = false
   /**
-   * The seq at which the history ends. It is set only if the node is to tell the device that it
-   * cannot resume, and must reset its state.
+   * If set, the node tells the device that it cannot resume and must reset its state. The value is
+   * the seq at which the history then ends.
    */
   resetAt: bigint | undefined
   connection: connection.Connection | undefined
@@ -288,8 +288,8 @@ class Replay {
         this.node.ownIds.add(first)
         await this.client.enqueue(TEAM, first, { messageId: first })
         break
-      // Nothing to do: the timeline is always open, because this client has no layer below the
-      // timeline that the script could test.
+      // There is nothing to do for `open`. In this client, the script can observe messages only
+      // through the timeline, so the timeline is always open.
       case 'open':
         break
       case 'retry':

@@ -57,8 +57,8 @@ export interface Session {
    */
   installation?: string
   /**
-   * The token's `sub` claim. It is set if the application passed that value as `userId`, but the
-   * cluster takes the user's id from another claim.
+   * The token's `sub` claim. This field is set only if the application passed the `sub` claim as
+   * `userId`, although the cluster takes the user's id from another claim.
    */
   subject?: string
 }
@@ -136,8 +136,8 @@ interface Meta extends MetaLists {
    */
   [key: `draft/${ConversationId}`]: OutgoingFile[]
   /**
-   * Edits, deletions and reactions that arrived for messages that are not stored. They are kept
-   * because those messages may still be in the outbox.
+   * Edits, deletions and reactions that arrived before the message that they refer to was stored.
+   * They are kept because that message may still be in the outbox.
    */
   earlyChanges: Change[]
   backup: BackupState
@@ -146,7 +146,7 @@ interface Meta extends MetaLists {
   identityUploads: number
   /** The user has had an encrypted conversation. */
   hasEncrypted: boolean
-  /** The tables `keys` and `contacts` no longer have the rows of version 0.2. */
+  /** Whether the rows of version 0.2 have been removed from the tables `keys` and `contacts`. */
   keysConverted: boolean
   /**
    * The contents of the `keys` and `contacts` rows of version 0.2, kept until the encryption module
@@ -223,7 +223,10 @@ function openTable<Row>(
   return {
     getAll,
     get: async (key: string): Promise<Row | undefined> => fromStored(await tx.get(name, key)),
-    /** Reads a range in one request, for the calls of `get` that follow. */
+    /**
+     * Reads all rows of `range` in one request and caches them. Later calls of `get` for keys in
+     * that range are served from the cache.
+     */
     preload: (range: KeyRange) => tx.preload(name, range, keyOfRow),
     put: (row: Row) => tx.put(name, keyOfRow(row), toStored(row)),
     delete: (keys: string | KeyRange) => tx.delete(name, keys),

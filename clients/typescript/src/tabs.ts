@@ -253,7 +253,8 @@ export class Tabs {
     navigator.locks
       .request(`${this.#name}-link`, steal ? { steal } : { signal: abort.signal }, lead)
       .catch(() => {
-        // Either the request was aborted, or the lock was stolen and this tab queues again.
+        // The request fails in two cases: this tab aborted it, or another tab stole the lock. If
+        // the lock was stolen, queue for it again.
         if (!abort.signal.aborted) this.#acquireLeadership()
       })
   }

@@ -6,13 +6,14 @@
 import { splitGraphemes } from 'unicode-segmenter/grapheme'
 
 /**
- * The most code points in a cluster. This is enough for a letter with the 30 marks that stream-safe
- * text allows (UAX #15, section 13). The longest emoji has 10 code points.
+ * The maximum number of code points in a grapheme cluster. This is enough for a letter with the 30
+ * marks that stream-safe text allows (UAX #15, section 13). The longest emoji has 10 code points.
  */
 const GRAPHEME_CODE_POINTS_MAX = 32
 /**
- * A quick check that lets most text skip segmentation. A cluster has at most one ASCII character,
- * apart from CR LF, so a long cluster must contain a long run of non-ASCII characters.
+ * A quick check that lets most text skip segmentation. A grapheme cluster has at most one ASCII
+ * character, apart from CR LF. So a long grapheme cluster must contain a long run of non-ASCII
+ * characters.
  */
 const MAY_HAVE_LONG_GRAPHEME = new RegExp(`[^\\0-\\x7f]{${GRAPHEME_CODE_POINTS_MAX / 2}}`)
 const STARTS_WITH_MARK = /^\p{M}/u

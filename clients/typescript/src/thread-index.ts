@@ -12,7 +12,10 @@ import { between, numbered, type Position, type Tables } from './tables.js'
  */
 export const REPLIES_MAX = 1_000
 
-/** `seq` is that of the root. `replies` are ascending. */
+/**
+ * The index entry of one thread. `seq` is the seq of the thread's root message. `replies` holds the
+ * seqs of its replies, in ascending order.
+ */
 export interface StoredThread extends Position {
   replies: number[]
 }
@@ -37,11 +40,12 @@ export async function indexReply(
 }
 
 /**
- * Returns the number of replies for each root.
+ * Returns the number of replies for each thread root.
  *
- * If `hasAllLater` is true, every message after `messages` is stored, so the index is exact.
- * Otherwise the index may lack replies, so the root's own `replyCount` is used too. That count
- * comes from the cluster, and is only as recent as the stored copy of the root.
+ * `threads` is the device's own index of replies. If `hasAllLater` is true, the device has stored
+ * every message after `messages`, so that index is exact. Otherwise the index may lack replies, so
+ * the root's `replyCount` is used if it is higher. That count comes from the cluster, and is only
+ * as recent as the stored copy of the root.
  */
 export function replyCounts(
   threads: StoredThread[],

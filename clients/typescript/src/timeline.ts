@@ -65,7 +65,10 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     until: Infinity,
     since: Infinity,
   }
-  /** The stored messages in the window, including handshakes and relations. */
+  /**
+   * The stored messages in the window, including handshakes and relations (encrypted edits and
+   * reactions).
+   */
   let stored: Message[] = []
   /**
    * Whether the window has jumped to another position. If so, the messages in `stored` need not
@@ -88,10 +91,10 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
    */
   let wasSeenUnmarked = false
   /**
-   * When the window should move by itself to the first unread message.
+   * Says when the window moves by itself to the first unread message.
    *
    * With `start: 'unread'`, the value is `always` until the caller moves the window. After that it
-   * is at most `atEnd`, which moves the window only while it is following new messages.
+   * is `atEnd` or `never`. With `atEnd`, the window moves only while it is following new messages.
    */
   let seeksUnread: 'always' | 'atEnd' | 'never' = start === 'unread' ? 'always' : 'never'
 
@@ -137,8 +140,8 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
   }
 
   /**
-   * Returns the gap-free range to show while the window has gaps. That is the range that the user
-   * is reading, or else the newest range.
+   * Chooses which messages to show while the window has gaps. Returns one range without gaps: the
+   * range that the user is reading if there is one, and otherwise the newest range.
    */
   function rangeToShow(found: Message[]): Message[] {
     const ranges = splitAtGaps(found, (seq) => runs.advance(seq, 1))
@@ -161,9 +164,9 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
       seeksUnread
     ]
     if (!mustMove) return false
-    // The read position has passed the whole window without finding an unread message, for example
-    // because those messages are from before this user joined. Skip ahead, using the unread count
-    // to estimate where the unread messages begin.
+    // The window has no unread message, and the read position is at the window's end. This happens,
+    // for example, if the window's messages are from before this user joined. Skip ahead, using the
+    // unread count to estimate where the unread messages begin.
     if (isAfter && isComplete && position.seq === end)
       position.seq = Math.max(position.seq, last - unread - 2 * pageSize)
     const context = Math.max(isBefore ? stored.length : 0, Math.ceil(pageSize / 2))
@@ -324,8 +327,8 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
       const me = source.userId
       const { conversation } = getSnapshot()
       if (me && isPositionKnown) position.markSeen(conversation, stored, me, first, last)
-      // To clear the unread mark, report the current read position again. That does not move the
-      // cursor.
+      // If the conversation was already marked as unread when it was opened, clear the mark by
+      // reporting the current read position again. That does not move the cursor.
       if (!conversation.markedUnread) wasSeenUnmarked ||= isEntryCurrent
       else if (!wasSeenUnmarked)
         source.request({ kind: 'read', conversation: conversation.id, seq: conversation.read })

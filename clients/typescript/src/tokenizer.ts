@@ -19,8 +19,9 @@ const IGNORED = new RegExp(
   'gu',
 )
 /**
- * Matches a run of more than 32 combining marks, so that it can be cut short. Removing ignored
- * characters can join short runs into a long one, and normalizing a run takes quadratic time.
+ * Matches a run of more than 32 combining marks, so that the run can be cut short. Long runs must
+ * be cut because normalizing a run takes quadratic time. Even a text with only short runs can get a
+ * long one when its ignored characters are removed.
  */
 const LONG_MARK_RUN = /(\p{M}{32})\p{M}+/gu
 /**
@@ -113,8 +114,9 @@ function joinExactly(text: string): string {
 /**
  * Returns the tokens of `folded` as one string, with a space before and after each token.
  *
- * Where the text has a space between two words, the result has two spaces, provided that both words
- * are in scripts that use spaces or both are in scripts that do not.
+ * Two words that are separated by a space in the text are normally separated by two spaces in the
+ * result. The exception is a boundary between a script that uses spaces (such as Latin) and a
+ * script that does not (such as Chinese). Such a boundary gets only one space.
  */
 function joinTokens(folded: string): string {
   let joined = ' '

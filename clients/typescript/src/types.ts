@@ -348,7 +348,10 @@ export interface TimelineOptions {
   ) => boolean
 }
 
-/** A window on one conversation. All functions are bound. */
+/**
+ * A window on one conversation: a range of its messages that can be extended and moved. The methods
+ * do not use `this`, so they can be passed as callbacks.
+ */
 export interface Timeline extends Loadable<TimelineSnapshot> {
   /** Extends the window backwards. Resolves like `load`. */
   loadOlder(this: void): Promise<TimelineSnapshot>
@@ -381,7 +384,10 @@ export interface ThreadSnapshot {
   pending: PendingMessage[]
   /** Replies are being fetched. */
   loading: boolean
-  /** Part of the history after the root was not fetched, and may have further replies. */
+  /**
+   * Whether there may be further replies, because a part of the history after the thread's root has
+   * not been fetched.
+   */
   hasMore: boolean
 }
 
@@ -471,7 +477,10 @@ export interface ClientEvents {
   connection: ConnectionState
   /** A user signed in or out, possibly in another tab. `userId` is undefined after a sign-out. */
   session: { userId: string | undefined }
-  /** A failure that no call is waiting for. Without a listener it is logged. */
+  /**
+   * A failure that cannot be reported to a caller, because no call is waiting for the result. If
+   * there is no listener for this event, the error is logged.
+   */
   error: Error
 }
 
@@ -612,7 +621,7 @@ export interface KeyBackupStatus {
   damaged: number
   /** Why the background work last failed, such as `quota_exceeded` or `unavailable`. It is retried. */
   problem?: Problem | undefined
-  /** The state is `unknown`, and the cluster is being asked. */
+  /** True while the state is `unknown` and the client is asking the cluster for it. */
   loading: boolean
 }
 

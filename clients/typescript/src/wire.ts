@@ -152,7 +152,7 @@ export const FRAME_BYTES_MAX = 1 << 20
  * what a node sends.
  */
 const FRAME_ITEMS_MAX = 2_048
-/** The most users that one change adds. */
+/** The maximum number of members that is decoded from one `added` change. */
 const MEMBERS_MAX = 1_024
 
 type ProtoFrame = MessageInitShape<typeof pb.ClientFrameSchema>['frame']
@@ -332,7 +332,7 @@ function fromProtoAttachments(files: pb.Attachment[] = []): Attachment[] | undef
   }))
 }
 
-/** Returns the fields of a body that most messages lack. */
+/** Returns the rarely used fields of a message body. A field that is not set is left out. */
 function optionalContent(body: pb.MessageBody | undefined): {
   mentionAll?: true
   linkPreview?: LinkPreview

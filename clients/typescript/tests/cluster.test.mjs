@@ -571,8 +571,8 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
         [first.text],
       )
 
-      // The node holds a read confirmation back for a moment. The request that marks the
-      // conversation as unread must not overtake it.
+      // The node delays a read confirmation for a moment. Check that the following request, which
+      // marks the conversation as unread, does not overtake that confirmation.
       laptop.inbox.markRead(last)
       await laptop.inbox.markUnread(team)
       await both(
@@ -885,7 +885,8 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     await friend.gets('message', (event) => event.message.text === 'written offline ✈')
     assert.equal((await last.client.account.devices()).length, 1)
 
-    // This client cannot read or send in an encrypted group, but that must not block anything else.
+    // The client `last` has no cryptography, so it cannot read or send in an encrypted group. Being
+    // a member of such a group must not keep it from using its other conversations.
     await connect('yan')
     const secret = await friend.groups.create('Secret', ['xia', 'yan'])
     await until('yan has published keys', () =>

@@ -66,7 +66,8 @@ test('the guides have every file of the examples, word for word', async () => {
   const shown = [...guides.matchAll(/`([^`\n]+)`:\n\n```\w+\n(.*?)^```$/gms)].map(
     ([, name, text]) => [name, text],
   )
-  // The Python guide's reader works in a directory of their own, so it calls the file `bot.py`.
+  // The Python guide calls its file just `bot.py`, because its readers work in a directory of their
+  // own. Add that file under its path in the examples.
   const [, bot] = /`bot\.py`.*?^```python\n(.*?)^```$/ms.exec(await readGuide('python'))
   shown.push(['python-bot/bot.py', bot])
   const actual = await Promise.all(

@@ -15,7 +15,10 @@ async function say(scope, text) {
   await scope.locator('article.own[id]', { hasText: text }).waitFor()
 }
 
-/** `launch` starts a product's backend, and `open` returns a page in a browser of its own. */
+/**
+ * Defines the tests of the example products. `launch` starts a product's backend, and `open` opens
+ * a page in a separate browser.
+ */
 export function testProducts({ launch, open, screenshot }) {
   test('the marketplace has a conversation for each listing and buyer', async () => {
     await launch('marketplace')

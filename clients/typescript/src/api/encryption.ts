@@ -41,9 +41,10 @@ export class Encryption {
    * the request for encryption: the messages that waited for it fail with the same problem, and
    * later ones are not encrypted.
    *
-   * If no request was pending before this call, any other rejection ends the request in the same
-   * way. Examples are `no_reader` (no other member has a device that could decrypt),
-   * `unsupported_in_channel`, `crypto_unavailable` and `crypto_blocked`.
+   * The call can also reject for other reasons, such as `no_reader` (no other member has a device
+   * that could decrypt), `unsupported_in_channel`, `crypto_unavailable` and `crypto_blocked`. Such
+   * a rejection ends the request in the same way, unless encryption had already been requested
+   * before this call.
    */
   async enable(peer: Peer): Promise<void> {
     const conversation = this.context.conversationId(peer)

@@ -226,8 +226,10 @@ export class Messages {
   }
 
   /**
-   * Finds the messages that contain all the words, 50 at a time. Encrypted messages are searched on
-   * this device. While offline, it searches all the messages that it has stored.
+   * Finds the messages that contain all the words of `query`, 50 at a time.
+   *
+   * Encrypted messages are searched on this device. While the device is offline, the search covers
+   * all the messages that are stored on it.
    */
   async search(query: string, options: SearchOptions = {}): Promise<SearchResult> {
     return search(this.context.store, this.context.rest, this.context.requireUser(), query, options)

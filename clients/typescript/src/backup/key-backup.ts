@@ -12,8 +12,8 @@ import type { BackupState } from './queue.js'
 import type { BackupStore } from './store.js'
 
 /**
- * How often the status is fetched from the cluster again while it is observed. The next constant
- * says how soon a failed request is repeated.
+ * How often the backup's status is fetched from the cluster while the application observes it. A
+ * failed request is repeated sooner, after `REFRESH_RETRY_MS`.
  */
 const REFRESH_INTERVAL_MS = 60_000
 const REFRESH_RETRY_MS = 10_000

@@ -37,7 +37,7 @@ export type Restore = { done: number; total: number } & (
   { phase: 'entries'; after: string } | { phase: 'history'; before: string }
 )
 
-/** This device has the keys of the backup. */
+/** The state of the key backup on a device that has the backup's keys. */
 export interface ActiveBackup {
   status: 'active'
   keys: BackupKeys
@@ -52,8 +52,9 @@ export interface ActiveBackup {
   undecrypted: number
   restore?: Restore | undefined
   /**
-   * How far the plaintexts from before this device used the backup have been queued for upload.
-   * Those with a store key below this one are not queued yet.
+   * The position in the backlog, which consists of the plaintexts that this device stored before it
+   * started using the backup. The plaintexts whose store key is below this value have not been
+   * queued for upload yet.
    */
   backlogBefore?: string | undefined
   /** Why the last attempt failed. */

@@ -36,7 +36,10 @@ import {
 
 /** The cluster's limit on the bytes of data in one request. */
 const BATCH_BYTES_MAX = 256 * 1024
-/** Upper bound on what an entry adds to its body: the sender, the message id, the signer, the nonce and the tag. */
+/**
+ * The most bytes that a backup entry needs in addition to the message's body. They hold the sender,
+ * the message id, the signer, the nonce and the tag.
+ */
 const ENTRY_OVERHEAD_BYTES = 640
 const DAMAGED_IDS_MAX = 1_000
 
@@ -57,7 +60,10 @@ const queued = (action: QueuedEntry['action']) => ({ from: `${action} `, to: `${
 export class BackupStore {
   constructor(private readonly run: RunTransaction) {}
 
-  /** Returns the stored state of the backup, or undefined until the cluster has been asked. */
+  /**
+   * Returns the stored state of the backup. Returns undefined if this device has not yet asked the
+   * cluster about the backup.
+   */
   state(): Promise<BackupState | undefined> {
     return this.run('read', (tx) => tx.meta.get('backup'))
   }
@@ -152,8 +158,8 @@ export class BackupStore {
   }
 
   /**
-   * Queues the next chunk of the plaintexts that this device had before it started using the
-   * backup.
+   * Queues the next chunk of older plaintexts for upload. These are the plaintexts that this device
+   * already had when it started using the backup.
    */
   queueBacklog(keyId: string): Promise<void> {
     return this.#step(keyId, async (tx, { backlogBefore = '' }) => {
@@ -220,11 +226,11 @@ export class BackupStore {
   }
 
   /**
-   * Advances the restore's `history` phase by up to one chunk of plaintexts, skipping those whose
+   * Finds the next plaintext whose message has to be fetched, during the `history` phase of a
+   * restore. It examines up to one chunk of plaintexts, and advances the restore past those whose
    * messages are already stored.
    *
-   * Returns the position of the first plaintext whose message has to be fetched, and whether the
-   * message after that one is stored.
+   * Returns that plaintext's position, and whether the message with the next seq is stored.
    */
   nextUnfetched(keyId: string): Promise<(Position & { hasSuccessor: boolean }) | undefined> {
     return this.#step(keyId, async (tx, state) => {
@@ -250,8 +256,8 @@ export class BackupStore {
   }
 
   /**
-   * Stores the messages that a restore fetched for the position `wanted`. If there are none, the
-   * restore skips the rest of that conversation.
+   * Stores the messages that a restore fetched for the position `wanted`. If `messages` is empty,
+   * the restore skips the rest of that conversation.
    */
   addHistory(keyId: string, me: string, wanted: Position, messages: Message[]): Promise<void> {
     return this.#step(keyId, async (tx) => {
@@ -273,8 +279,10 @@ export class BackupStore {
   }
 
   /**
-   * Returns the next range of seqs with undecrypted messages, below the store key `before`. The
-   * range is short enough for its backup entries to fit in one page.
+   * Finds the last undecrypted message whose store key is below `before`. Returns a range of seqs
+   * in its conversation that ends at that message and starts at an undecrypted message.
+   *
+   * The range is short enough for its backup entries to fit in one page.
    */
   nextUndecrypted(
     before: string,
@@ -311,8 +319,8 @@ async function countDamaged(tx: Tables, id: string): Promise<void> {
 }
 
 /**
- * Stores a plaintext from the backup. Returns true if its message is stored and had not been
- * decrypted.
+ * Stores a plaintext from the backup. Returns true if the store already has the corresponding
+ * message, and that message had not been decrypted yet.
  */
 async function addPlaintext(
   tx: Tables,

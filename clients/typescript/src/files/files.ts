@@ -91,9 +91,11 @@ export class Files {
   }
 
   /**
-   * Returns a URL that an `<audio>` or `<video>` element can play and seek in. For a plaintext file
-   * it is a link to the connected node that lasts an hour; an encrypted file, or a WebM recording
-   * without an index, is downloaded first.
+   * Returns a URL that an `<audio>` or `<video>` element can play and seek in.
+   *
+   * For a plaintext file, the URL is a link to the connected node, and is valid for an hour. An
+   * encrypted file, or a WebM recording without an index, is downloaded first.
+   *
    * Rejects with `unsupported_file` if the content is neither audio nor video.
    */
   mediaUrl(uri: string, options: DownloadOptions = {}): Promise<FileUrl> {

@@ -13,8 +13,9 @@ import { unsupportedFile, type FileUrl } from './inspect.js'
  */
 const SAME_POSITION_SECONDS = 1
 /**
- * A failure that comes this long after the previous one is assumed to have a new cause, such as the
- * expiry of the replacement link.
+ * Two playback failures count as the same failure only if they are less than this far apart. A
+ * later failure is assumed to have a new cause, for example that the replacement link has expired
+ * too.
  */
 const SAME_FAILURE_MS = 10 * 60_000
 /**
@@ -40,7 +41,10 @@ export interface PlayerOptions extends DownloadOptions {
 export interface MediaUrl extends FileUrl {
   /** In bytes. */
   size: number
-  /** The URL is not at the client's own address, so the page's content security policy may forbid it. */
+  /**
+   * Whether the URL points to an address other than the client's own. If so, the page's content
+   * security policy may forbid the URL.
+   */
   isOtherNode: boolean
   /** Whether the client has moved to another node since this URL was created. */
   isStale(): boolean
@@ -67,8 +71,10 @@ export function attachPlayer(
 }
 
 /**
- * Keeps the element supplied with a URL until the signal aborts or playback fails. Rejects only if
- * one of those happens before `onLoaded` is called.
+ * Loads a URL into the media element, and replaces the URL when needed, until the signal aborts or
+ * playback fails.
+ *
+ * The promise rejects only if the abort or the failure happens before `onLoaded` is called.
  */
 async function supply(
   element: HTMLMediaElement,

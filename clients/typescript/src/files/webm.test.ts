@@ -1,4 +1,5 @@
-// Tests of completing WebM files. The web client's browser tests play real recordings.
+// Tests of `completeWebm`, which adds the missing metadata to a WebM file that was written as a
+// live stream. The web client's browser tests play real recordings.
 
 import { expect, test } from 'vitest'
 import { completeWebm, isLiveWebm } from './webm.js'

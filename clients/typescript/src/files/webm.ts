@@ -49,7 +49,10 @@ const CLUSTERS_MAX = 10_000
 const ELEMENTS_MAX = 1_000_000
 
 type Bytes = Uint8Array<ArrayBuffer>
-/** Offsets in the file. `end` is infinite if the size is unknown. */
+/**
+ * A WebM element. `start`, `body` and `end` are offsets in the file. `end` is infinite if the
+ * element's size is unknown.
+ */
 interface Element {
   id: number
   start: number
@@ -127,7 +130,8 @@ function rewrite(bytes: Bytes): Bytes[] | undefined {
       const isSimple = element.id === ID.simpleBlock
       const block = isSimple ? element : reader.findChild(element, ID.block)
       if (!block || block.end - block.body < 4) return undefined
-      // A block starts with its track, a signed time relative to the cluster, and flags.
+      // A block starts with its track number, a signed time relative to the start of its WebM
+      // cluster, and flags.
       const track = bytes[block.body]! & 0x7f
       const flagsAt = block.body + 3
       const time = cluster.time + ((readNumber(bytes, block.body + 1, flagsAt) << 16) >> 16)

@@ -20,7 +20,10 @@ import type { Random } from './random.js'
 export interface FuzzTarget<Input> {
   /** Generates an input. The time limit does not apply to this call. */
   generate(random: Random): Input | Promise<Input>
-  /** Throws if the code under test misbehaves. It must catch the errors that bad input should cause. */
+  /**
+   * Runs the code under test on one input, and throws if that code misbehaves. Bad input is
+   * expected to cause some errors, and `run` must catch those itself.
+   */
   run(input: Input): unknown
 }
 

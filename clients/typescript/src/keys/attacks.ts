@@ -34,8 +34,8 @@ export interface Attack {
   shown?: EncryptionStatus
   entries: Entry[]
   /**
-   * Key packages of the attacker's other devices. The id of the first device repeats the digit 1,
-   * that of the second repeats the digit 2, and so on.
+   * Key packages of the attacker's other devices. The first of these devices has the id `111…`, the
+   * second has the id `222…`, and so on.
    */
   published?: Uint8Array[]
 }
@@ -80,7 +80,8 @@ export function unpack({ welcomeTail, ...sealed }: Entry): EncryptedPayload {
 
 /**
  * Sets up an attack, and returns the victim and the conversation's log. The victim is one of Anna's
- * devices. In the log, Ben has sent her the attack's entries through a node that checks nothing.
+ * devices. The log already holds the attack's entries, which Ben has sent to her through a node
+ * that checks nothing.
  */
 export async function newScene({ entries, published = [] }: Attack) {
   const log = directCluster()

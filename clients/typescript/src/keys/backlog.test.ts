@@ -1,4 +1,4 @@
-// Tests of whole clients whose messages wait for decryption while something else happens.
+// Tests with complete clients, of what happens while a backlog of messages waits for decryption.
 
 import { expect, onTestFinished, test, vi } from 'vitest'
 import type { Client } from '../client.js'

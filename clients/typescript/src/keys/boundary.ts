@@ -17,7 +17,10 @@ export function isEncryptedAt(keys: ConversationKeys | undefined, seq: number): 
   return keys !== undefined && keys.encryptedFrom > 0 && seq >= keys.encryptedFrom
 }
 
-/** Removes the content of a plaintext message that follows the start of encryption. */
+/**
+ * Removes the content of a plaintext message if the conversation was already encrypted at the
+ * message's seq. Returns any other message unchanged.
+ */
 export function hideUnexpectedPlaintext(
   message: Message,
   keys: ConversationKeys | undefined,
@@ -75,8 +78,9 @@ export async function lowerBoundary(
 }
 
 /**
- * Lowers each conversation's boundary to its first encrypted message in `messages`, and hides the
- * plaintext that follows.
+ * Updates each conversation's boundary, which is the seq at which encryption begins. If `messages`
+ * has an encrypted message before the boundary, the boundary moves back to the earliest such
+ * message. Returns `messages`, with any plaintext after the boundary hidden.
  */
 export async function applyBoundaries(tx: Tables, messages: Message[]): Promise<Message[]> {
   const earliest = new Map<ConversationId, number>()

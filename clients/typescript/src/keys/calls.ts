@@ -64,7 +64,10 @@ export class KeyCalls {
     }
   }
 
-  /** Answers the calls that ran in a batch, once that batch is stored. */
+  /**
+   * Resolves the calls that ran in the last batch with their results. Call this after that batch
+   * has been stored.
+   */
   answer(): void {
     for (const { resolve, result } of this.#done.splice(0)) resolve(result)
   }

@@ -105,8 +105,8 @@ export class DecryptionQueue {
   }
 
   /**
-   * Handles an incoming frame. Its messages and changes that have to wait are queued. Returns a
-   * frame with the others, decrypted.
+   * Handles an incoming frame. Queues those of its messages and changes that have to wait, and
+   * returns a decrypted frame with the ones that do not.
    */
   async admit(frame: ServerFrame, decrypt: Decrypt): Promise<ServerFrame> {
     switch (frame.type) {
@@ -155,8 +155,10 @@ export class DecryptionQueue {
   }
 
   /**
-   * Decrypts waiting frames for one turn, beginning with the sender whose messages have taken the
-   * least time so far.
+   * Decrypts waiting frames for one turn of about `TURN_MS`.
+   *
+   * The conversations are ordered by the sender of their next frame. The sender on whom the least
+   * decryption time has been spent so far goes first.
    */
   async takeTurn(decrypt: Decrypt): Promise<ServerFrame[]> {
     const queues = [...this.#waiting].sort(

@@ -67,9 +67,9 @@ test('a node that repeats epochs cannot pile up retired groups', async () => {
   expect(Math.max(...storedCounts)).toBeLessThanOrEqual(storedCounts[0]!)
 })
 
-// The Welcome's author, at leaf 0, has planted her key in another leaf or in a parent node of the
-// MLS tree. Removing her from the group would not blank that leaf or node, so her key would stay in
-// the tree.
+// The author of the Welcome is at leaf 0 of the MLS tree. She has also planted her key in another
+// leaf, or in a parent node. Removing her from the group would not blank that other leaf or node,
+// so her key would stay in the tree.
 test.each([
   ['Nothing', 'joined'],
   ['Parent', 'outside'],

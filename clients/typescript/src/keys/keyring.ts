@@ -49,7 +49,10 @@ export class Keyring {
     private readonly onLoaded: () => void,
   ) {}
 
-  /** Whether calls can be made. It changes only in `begin`, and so not within a batch. */
+  /**
+   * Whether the keyring is ready to be called. The value changes only in `begin`, so it stays the
+   * same throughout a batch.
+   */
   get isReady(): boolean {
     return this.#isPrepared
   }
@@ -123,7 +126,10 @@ export class Keyring {
     return this.#device.call(method, ...args)
   }
 
-  /** Makes sure that the module has the conversation's secrets, until the end of the batch. */
+  /**
+   * Loads the conversation's secrets into the encryption module, unless they are already loaded.
+   * They stay there until the end of the batch.
+   */
   async use(id: ConversationId): Promise<void> {
     if (this.#loaded.has(id)) return
     await this.call('load', id, await this.store.secrets(id))
@@ -131,8 +137,10 @@ export class Keyring {
   }
 
   /**
-   * Starts a batch. `use` must load a conversation's secrets into the module. Returns true if the
-   * module has just imported the keys that version 0.2 stored.
+   * Starts a batch. Returns true if the encryption module has just imported the keys that version
+   * 0.2 stored.
+   *
+   * `use` is a callback that must load the secrets of the given conversation into the module.
    */
   async begin(use: (id: ConversationId) => Promise<void>): Promise<boolean> {
     if (!this.#device) return false

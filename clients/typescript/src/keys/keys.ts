@@ -67,7 +67,10 @@ export class Keys {
   readonly #ciphertexts = new Map<string, ConversationId>()
   /** This device's unanswered handshakes. A conversation has at most one. */
   readonly #handshakes = new Map<ConversationId, OutgoingMessage>()
-  /** This field and the next two hold what has not been passed to the module yet. */
+  /**
+   * `#encrypted`, `#memberChanges` and `#rewritten` hold updates that have not been passed to the
+   * encryption module yet.
+   */
   readonly #encrypted = new Map<ConversationId, Peer>()
   readonly #memberChanges: MembersChange[] = []
   readonly #rewritten = new Set<ConversationId>()
@@ -166,7 +169,8 @@ export class Keys {
   }
 
   /**
-   * Notes that the last batch has found that the histories of these conversations were rewritten.
+   * Records that the histories of these conversations were rewritten, as discovered in the last
+   * batch.
    */
   onRewritten(ids: ConversationId[]): void {
     for (const id of ids) {
@@ -221,7 +225,8 @@ export class Keys {
     for (const request of requests) {
       const { id, peer, isCancelled } = request
       const { state = 'plaintext' } = (await this.#row(id)) ?? {}
-      // A cancellation does not need the module if the module never received the original request.
+      // If the conversation is still in the state `plaintext`, the module has not received a
+      // request for encryption. A cancellation then has nothing to undo, so it skips the module.
       if (!isCancelled || state !== 'plaintext') {
         if (!this.keyring.isReady) {
           this.need()
@@ -316,8 +321,9 @@ export class Keys {
   }
 
   /**
-   * Whether it is not yet known if the conversation's messages can be sent, so that it is too early
-   * to fail them. Only valid for a conversation with waiting messages.
+   * Whether it is still unknown if messages can be sent in the conversation. While this is true, it
+   * is too early to fail the waiting messages. The result is only valid for a conversation that has
+   * waiting messages.
    */
   isUndecided(id: ConversationId): boolean {
     return this.#checks.isUndecided(id)
@@ -353,9 +359,9 @@ export class Keys {
     const empty = withoutContent(message)
     await this.#markEncrypted(id, message.seq)
     if (!this.keyring.isReady) {
-      // The module is not loaded. An encrypted message only gets here without the module if this
-      // device has never had keys, so the message cannot have been encrypted for it. Start joining
-      // the conversation, and return the message without content.
+      // The module is not loaded. That can only be the case here if this device has never had keys,
+      // so the message cannot have been encrypted for this device. Start joining the conversation,
+      // and return the message without content.
       const isFromPeer = peer.kind === 'direct' && sender !== this.me.user
       await this.joinListed([{ id, peer: isFromPeer ? { kind: 'direct', name: sender } : peer }])
       return empty
@@ -465,8 +471,10 @@ export class Keys {
   }
 
   /**
-   * Handles the cluster's refusal of a message. If `conversation` is given, the message was refused
-   * only because of that conversation's keys. Otherwise the refusal is permanent.
+   * Handles the cluster's refusal of a message.
+   *
+   * `conversation` is given if the message was refused only because of that conversation's
+   * encryption keys. If it is undefined, the refusal is permanent.
    */
   async onRefused(
     id: string,
@@ -535,8 +543,8 @@ export class Keys {
   }
 
   /**
-   * Applies the module's report of a batch to this object's state, and returns the conversation
-   * statuses that have changed.
+   * Updates this object from the result that the encryption module returned for a batch. Returns
+   * the conversation statuses that have changed.
    */
   async #takeOver({ statuses, handshakes, trust }: BatchResult): Promise<ConversationStatus[]> {
     for (const { conversation, peer, id, sealed } of handshakes)

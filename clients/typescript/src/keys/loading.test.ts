@@ -1,4 +1,5 @@
-// Tests of when whole clients load the encryption module and a conversation's secrets, and of what they write.
+// Tests with complete clients. They check when a client loads the encryption module and a
+// conversation's secrets, and what it writes to its storage.
 
 import * as loader from '#e2ee'
 import { afterEach, expect, test, vi } from 'vitest'

@@ -30,7 +30,10 @@ function inTurn(attacks: Attack[]): FuzzTarget<Attack> {
 export const knownAttacks = inTurn(RECORDING.known)
 export const signedInput = inTurn(RECORDING.random)
 
-/** Returns what two honest devices of the module send: a Welcome, an external commit, a commit and messages. */
+/**
+ * Runs two honest devices with the encryption module, and returns what they send: a Welcome, an
+ * external commit, a commit and messages.
+ */
 async function freshHistory(): Promise<Attack> {
   const { log } = await newScene({ entries: [] })
   const first = new TestDevice(log, ATTACKER.user, ATTACKER.device)

@@ -37,7 +37,10 @@ export class PlaintextChecks {
         this.#checks.set(id, { peer, dueAt: 0, failures: 0, isRefused: false })
   }
 
-  /** Whether the cluster has yet to answer. */
+  /**
+   * Whether this device is still waiting for the cluster to say if the conversation is encrypted.
+   * False if the cluster has refused the check.
+   */
   isUndecided(id: ConversationId): boolean {
     return this.#checks.get(id)?.isRefused === false
   }

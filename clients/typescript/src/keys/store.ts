@@ -45,8 +45,8 @@ export interface Contact {
   user: string
   isOwn: boolean
   /**
-   * Whether this device's own user has verified any contact. If so, the user's own devices need
-   * approval too. Only set in the row of that user.
+   * Whether the signed-in user has verified any contact. If so, the signed-in user's own devices
+   * need approval too. This field is set only in the signed-in user's row.
    */
   hasVerifiedContacts?: boolean
   approved: string[]
@@ -153,8 +153,9 @@ export class KeyStore {
   /**
    * Returns the pending requests to turn encryption on.
    *
-   * Call this after `Store.outbox`, not before. If the user requested encryption and then queued a
-   * message, that order ensures that the caller never sees the message without the request.
+   * Call this after `Store.outbox`, not before. The user may request encryption and then queue a
+   * message. Reading the outbox first ensures that the caller never sees such a message without
+   * also seeing the request.
    */
   async requests(): Promise<EncryptionRequest[]> {
     return (await this.run('read', (tx) => tx.meta.get('encryptionRequests'))) ?? []
@@ -164,8 +165,8 @@ export class KeyStore {
    * Returns up to `count` encrypted conversations whose status the encryption module should report
    * again. Their ids are below `before`, in descending order.
    *
-   * Unless `all` is set, a conversation is left out if this device has its keys and it has neither
-   * a verified member nor a warning.
+   * If `all` is set, every encrypted conversation qualifies. Otherwise a conversation qualifies
+   * only if this device lacks its keys, or if it has a verified member or a warning.
    */
   toReview(before: ConversationId, count: number, all: boolean): Promise<ConversationId[]> {
     return this.run('read', async (tx) => {
@@ -221,8 +222,9 @@ export async function applyKeys(tx: Tables, me: string, update: KeysUpdate): Pro
   }
   const encrypted = update.rows.filter(({ state }) => state === 'outside' || state === 'joined')
   if (encrypted.length > 0) await tx.meta.put('hasEncrypted', true)
-  // Mark these conversations as encrypted now. A status report from the module would do so too, but
-  // the module may never run, because the runtime or the page's policy may not allow it.
+  // Mark these conversations as encrypted now, without waiting for a status report from the
+  // encryption module. The module may never run, because the runtime or the page's policy may not
+  // allow it.
   for (const { id } of encrypted) {
     const row = await tx.conversations.get(id)
     if (row && !row.encrypted) await tx.conversations.put({ ...row, encrypted: true })
@@ -283,8 +285,10 @@ export async function markRewritten(tx: Tables, id: ConversationId): Promise<voi
 }
 
 /**
- * Prepares the rows for a new device of the same user. The module discards the old device's keys by
- * itself, and keeps the identity, the verifications and the warnings.
+ * Prepares the stored key rows for a new device of the same user.
+ *
+ * The encryption module discards the old device's keys by itself. It keeps the user's identity, the
+ * verifications and the warnings.
  */
 export async function adoptKeys(tx: Tables): Promise<void> {
   await tx.keys.forEach(ALL_KEYS, async (row) => {

@@ -379,7 +379,9 @@ describe('a node that lies', () => {
         deleted: false,
       })
     }
-    // A different hash chain makes the client discard the history and its keys.
+    // A different hash chain value makes Anna's client assume that the history was rewritten. It
+    // discards the conversation's stored messages and MLS keys, but the warning about the forged
+    // device must survive that.
     await lie(anna, { type: 'deliver', messages: [{ ...handshake, chain: 'bb' }] })
     expect(await shown(anna)).toMatchObject({ verified: false, warnings: ['anna'] })
   })

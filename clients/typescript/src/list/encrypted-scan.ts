@@ -70,8 +70,8 @@ export class EncryptedScan {
     if (after === null) return Infinity
     if (!this.listener.isIdle()) return STEP_INTERVAL_MS
     // If every entry of the page has been passed on for joining, store the position of the next
-    // page. The joins need not have finished: `Keys` has stored those of the previous step, and
-    // would resume them after a reload.
+    // page. It does not matter if some joins have not finished. `Keys` has stored the joins of the
+    // previous step, and would resume them after a reload.
     if (this.#page?.entries.length === 0) {
       after = this.#page.next
       await this.#save(after)

@@ -47,7 +47,7 @@ class ListNode {
   requests: string[] = []
   bytes = 0
   frames: ClientFrame[] = []
-  /** What a new connection gets before `caughtUp`. */
+  /** The frames that a new connection receives before the `caughtUp` frame. */
   backlog: ServerFrame[] = []
   #connection: connection.Connection | undefined
 

@@ -74,8 +74,8 @@ export function isLoaded({ cursors }: ListState): boolean {
 }
 
 /**
- * Returns how far the list is stored for `filter`. The pages that were fetched without a filter
- * count too, because they contain the matching conversations of every filter.
+ * Returns how much of the list has been fetched and stored for `filter`. Pages that were fetched
+ * without a filter count too, because such pages include the conversations that match any filter.
  */
 export function cursorOf({ cursors }: ListState, filter: ConversationFilter): ListCursor {
   const all = cursors[''] ?? START

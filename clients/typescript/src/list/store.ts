@@ -13,7 +13,7 @@ import { cursorOf, initialState, type ListState } from './state.js'
 
 /** Upper bound on how far the cluster's conversation list lags behind. */
 const LIST_LAG_MS = 60_000
-/** The most ids in `missing` and in `absent`. */
+/** The maximum number of ids in each of the list state's fields `missing` and `absent`. */
 const IDS_MAX = 100
 
 /** The information in a list response other than its entries. */
@@ -131,8 +131,10 @@ async function mergeEntry(
   const isCleared = checked && checked.seq <= (old?.clearedUpTo ?? 0)
   const preview = isForged || isCleared ? undefined : checked
   // The entry's copy of the last message may lack an edit, deletion or reaction. If so, use it only
-  // as a preview and do not store it as a message. A stored copy would never be corrected: the node
-  // does not resend changes that the device has already applied, or that it skipped in a channel.
+  // as a preview and do not store it as a message.
+  //
+  // A stored copy would never be corrected. The node does not resend a change that this device has
+  // already applied, nor a change that was skipped in a channel.
   const lacksChanges = listed.changes < (old?.changes ?? 0)
   const mayBeStale = listed.kind === 'channel' || lacksChanges
   let lastMessage = preview && !mayBeStale ? await putMessage(tx, preview) : preview
@@ -159,8 +161,10 @@ async function mergeEntry(
 }
 
 /**
- * Handles a conversation that has no entry in the cluster's list. A group is then marked as left,
- * unless it is so recent that the list may not show it yet.
+ * Handles a conversation that has no entry in the cluster's list.
+ *
+ * If it is a group, it is marked as left. The exception is a group that has never been listed and
+ * has had recent activity, because the list may not show such a group yet.
  */
 async function mergeAbsent(
   tx: Tables,

@@ -28,9 +28,9 @@ export type ListRequest =
    */
   | { kind: 'page'; filter: ConversationFilter; page: number }
   | { kind: 'unread' }
-  /** The store has edits of entries that wait to be sent. */
+  /** Send the edits of list entries that are queued in the store. */
   | { kind: 'edits' }
-  /** A call has fetched and stored these entries by itself. */
+  /** Reports entries that an API call has already fetched and merged into the store by itself. */
   | { kind: 'merged'; entries: MergedEntry[] }
 
 /**
@@ -56,8 +56,10 @@ interface Task {
   attempts: number
   notBefore: number
   /**
-   * Set if this entry must be fetched with a request of its own. That is the case once the list's
-   * changes have been fetched as a substitute and did not include the entry.
+   * Set if this entry must be fetched with a request of its own.
+   *
+   * When many entries are due, the client fetches the list's changes instead of each entry. This
+   * flag marks an entry for which that has already been tried, or would not help.
    */
   isCovered?: boolean
 }
@@ -83,8 +85,8 @@ const RETRY_MS_MAX = 30_000
  */
 const JOIN_RETRY_MS = 400
 /**
- * After this many attempts, the device stops retrying a refused request, or stops waiting for the
- * entry of a joined conversation.
+ * The maximum number of attempts in two cases: a request that the cluster keeps refusing, and
+ * fetching the list entry of a conversation that the user has just joined.
  */
 const ATTEMPTS_MAX = 6
 /** Minimum interval between requests for the unread total. */
@@ -182,8 +184,9 @@ export class ListSync {
   }
 
   fetchEntry(id: ConversationId, reason: Reason): void {
-    // A response that is already in flight may predate the change or join, so it must not count as
-    // the answer to this request.
+    // Unless the entry is merely being shown, the fetch was caused by a change or a join. A
+    // response that is already in flight may be from before that event, so it must not count as the
+    // answer to this request.
     if (reason !== 'shown') this.onEntryChanged(id)
     this.#add({ kind: 'entry', id, reason })
   }
@@ -355,8 +358,9 @@ export class ListSync {
   async #finishReading(id: ConversationId): Promise<void> {
     await this.listener.readsAnswered(id)
     const row = await this.store.conversation(id)
-    // Confirm what the user read while offline. Skip an encrypted conversation: its confirmation
-    // must list the unreadable messages, so it waits until the user reads that conversation again.
+    // Confirm what the user read while offline, unless the conversation is encrypted. The
+    // confirmation for an encrypted conversation must list the unreadable messages, so it is not
+    // sent until the user reads that conversation again.
     if (row && !row.encrypted && row.read > (row.acknowledgedRead ?? 0))
       await this.rest.call('PUT', `/v1/conversations/${id}/read`, { sequence: row.read })
   }
@@ -382,8 +386,8 @@ export class ListSync {
   }
 
   /**
-   * Fetches and stores the list's changes. Returns false if the cluster no longer has them, or if
-   * fetching them costs more than fetching the stored pages again.
+   * Fetches and stores the list's changes. Returns false if the cluster no longer has the changes,
+   * or if there are so many that it is cheaper to fetch the stored pages again.
    */
   async #fetchChanges(list: ListState, isStale: () => boolean): Promise<boolean> {
     let since = list.token
@@ -435,8 +439,9 @@ export class ListSync {
   #addMissing(id: ConversationId): void {
     const work = { kind: 'entry', id, reason: 'changed' } as const
     const key = keyOf(work)
-    // Set `isCovered`, so that the request for this entry is never replaced by a request for the
-    // list's changes. The changes would only report the entry as unavailable again.
+    // When many entries are due at once, `#takeDue` fetches the list's changes instead of each
+    // entry. That would not help here, because the changes would only report this entry as
+    // unavailable again. `isCovered` makes sure that the entry gets a request of its own.
     if (!this.#tasks.has(key) && this.#tasks.size < TASKS_MAX / 2)
       this.#tasks.set(key, {
         key,

@@ -24,7 +24,10 @@ export class UnansweredReads {
     this.#byTag.delete(tag)
   }
 
-  /** The connection has ended, so no answer will come. */
+  /**
+   * Stops waiting for all unanswered read confirmations. Their connection has ended, so no answer
+   * will come.
+   */
   onClosed(): void {
     for (const tag of [...this.#byTag.keys()]) this.onAnswered(tag)
   }

@@ -16,8 +16,8 @@ import { FILTER_FIELDS, filterQuery, hasDraft } from './keys.js'
 import { cursorOf, isCurrent, isLoaded, LIST_PAGE_SIZE, type ListState } from './state.js'
 
 /**
- * A window may have up to this many rows fewer than its limit before another page is requested to
- * fill it.
+ * How many rows a window may be short of its limit. If it lacks more than this, another page is
+ * requested to fill it.
  */
 const SHORTFALL_MAX = LIST_PAGE_SIZE / 3
 /**
@@ -26,8 +26,8 @@ const SHORTFALL_MAX = LIST_PAGE_SIZE / 3
  */
 const EXTRA_PAGES_MAX = 4
 /**
- * The most pinned conversations that a window includes even though they are older than the end of
- * the window.
+ * A window also shows pinned conversations that are older than the end of the window. This is the
+ * maximum number of them.
  */
 const PINNED_MAX = 100
 /**

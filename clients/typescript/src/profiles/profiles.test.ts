@@ -35,7 +35,10 @@ const rename = (userId: string, displayName: string, avatar?: string) =>
   cluster.users.set(userId, { userId, displayName, avatar })
 const pass = (ms: number) => vi.advanceTimersByTimeAsync(ms)
 
-/** Answers with the state at the start of the request. */
+/**
+ * A fake request for users. It responds after `LATENCY_MS`, with the users as they were when the
+ * request started.
+ */
 async function fetchUsers(ids: string[]): Promise<{ users: User[] }> {
   const users = ids.flatMap((id) => cluster.users.get(id) ?? [])
   const { problem } = cluster

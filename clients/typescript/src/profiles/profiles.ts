@@ -66,9 +66,10 @@ export class Profiles {
    * Returns a user's profile as an observable. Its value is undefined until the profile is known,
    * and also if there is no such user.
    *
-   * While it has subscribers, the profile is first read from the storage. It is then fetched every
-   * 15 minutes, and soon after a message from that user. Up to 100 profiles share one request. A
-   * profile that came with the conversation list lacks `custom` until it is fetched; see `refresh`.
+   * The first subscription loads the profile from the storage. While the observable has
+   * subscribers, the profile is fetched from the cluster every 15 minutes, and soon after a message
+   * from that user. Up to 100 profiles share one request. A profile that came with the conversation
+   * list lacks `custom` until the profile is fetched; see `refresh`.
    */
   observe(userId: string): Observable<User | undefined> {
     return this.#host.cache.observe(userId)
@@ -83,8 +84,8 @@ export class Profiles {
   }
 
   /**
-   * Fetches an observed profile again within ten seconds, or at once if it lacks `custom`. Call
-   * this when a user is shown prominently.
+   * Makes sure that a profile which is being observed is fetched again within ten seconds. If the
+   * profile lacks `custom`, it is fetched at once. Call this when a user is shown prominently.
    */
   refresh(userId: string): void {
     this.#host.cache.refresh(userId)

@@ -137,7 +137,10 @@ export async function writeFixture(node: FakeNode): Promise<string> {
   return `${format(await toPlain(fixture))}\n`
 }
 
-/** Runs whole clients, so that the keys are those of a real conversation. */
+/**
+ * Writes the encrypted part of the fixture. It runs whole clients to do so, so that the stored keys
+ * are those of a real conversation.
+ */
 async function writeEncrypted(
   node: FakeNode,
   storage: ClientStorage,

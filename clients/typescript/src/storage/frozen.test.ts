@@ -122,7 +122,8 @@ test('the first release has its fixture', () => {
 })
 
 describe.each(FILES)('%s', (name) => {
-  // Since 0.2, a user has an identity, which verifications refer to and the key backup holds.
+  // Users have an identity only since version 0.2. From then on, verifications refer to that
+  // identity, and the key backup contains it.
   const hasIdentity = !name.startsWith('0.1.')
   // Before 0.3, MLS groups were stored in the format of another library. Such groups are not
   // converted.
