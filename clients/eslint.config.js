@@ -15,7 +15,8 @@ export default defineConfig(
   {
     languageOptions: { globals: { ...globals.browser, ...globals.node } },
     rules: {
-      // As for the TypeScript compiler, an underscore or a rest sibling marks a name as unused.
+      // Follow the TypeScript compiler: a name may be unused if it is marked with an underscore, or
+      // if it is destructured next to a rest element (`...rest`).
       '@typescript-eslint/no-unused-vars': [
         'error',
         { ignoreRestSiblings: true, argsIgnorePattern: '^_', varsIgnorePattern: '^_$' },
@@ -35,7 +36,8 @@ export default defineConfig(
   {
     files: ['**/*.svelte', '**/*.svelte.ts'],
     languageOptions: { parserOptions: { parser: ts.parser } },
-    // What typescript-eslint sets for `.ts` files, because the compiler checks names.
+    // The TypeScript compiler already reports undefined names. typescript-eslint therefore turns
+    // this rule off for `.ts` files, and the same is done here for Svelte files.
     rules: { 'no-undef': 'off' },
   },
 )

@@ -1,4 +1,5 @@
-// Styles are scoped classes in one sheet; nothing is set inline, so the page's policy can forbid it.
+// Styles are scoped classes in one sheet. No style is set inline, so the page's Content Security
+// Policy can forbid inline styles.
 import { vitePreprocess } from '@sveltejs/vite-plugin-svelte'
 
 export default {

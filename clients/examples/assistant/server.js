@@ -11,8 +11,9 @@ const synod = createServerClient({ url, apiKey: readFileSync('../synod-dev/api-k
 await synod.putUser('assistant', { displayName: 'Assistant' })
 const token = () => synod.createSession('assistant')
 const bot = await createClient({ url, userId: 'assistant', token })
-// If the model throws, its half-written answer is withdrawn, and `consume` asks again later.
-// The id is derived, so that after a crash the new answer replaces the half-written one.
+// If the model throws, its half-written answer is withdrawn, and `consume` asks again later. The
+// answer's `messageId` is derived from the question, so it is the same after a crash, and the new
+// answer replaces the half-written one.
 bot.consume(({ conversation, peer, text, seq }) =>
   bot.stream(peer, (signal) => complete(text, signal), {
     replyTo: seq,
@@ -23,7 +24,8 @@ bot.consume(({ conversation, peer, text, seq }) =>
 const app = express()
 app.get('/', (request, response) => response.sendFile('index.html', { root: '.' }))
 app.post('/token', async (request, response) => {
-  // For a trial only: it believes the URL. Take the user from your own login instead.
+  // For a trial only: this trusts the user id in the URL without any check. In a real application,
+  // take the user from your own login instead.
   const user = `visitor-${request.query.user}`
   await synod.putUser(user, { displayName: 'You' })
   // The user may only ask. They cannot attach files, or turn on encryption, which would end the streaming.

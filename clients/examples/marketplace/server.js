@@ -19,7 +19,8 @@ app.get('/', (request, response) => response.sendFile('index.html', { root: '.' 
 app.use('/photos', express.static('photos'))
 app.get('/listings', (request, response) => response.json(listings))
 
-// For a trial only: it believes the URL. Take the user from your own login instead.
+// For a trial only: this trusts the user id in the URL without any check. In a real application,
+// take the user from your own login instead.
 app.use((request, response, next) => {
   request.user = request.query.user
   return Object.hasOwn(users, request.user) ? next() : response.sendStatus(401)
@@ -29,7 +30,8 @@ app.post('/token', async ({ user }, response) => response.json(await synod.creat
 app.post('/listings/:id/conversation', async ({ user, params }, response) => {
   const listing = listings.find(({ id }) => id === params.id)
   if (!listing || listing.seller === user) return response.sendStatus(404)
-  // The id is derived, so a second click opens the same conversation.
+  // The group id is derived from the listing and the user, so a second click opens the same
+  // conversation.
   const groupId = `listing-${listing.id}-${user}`
   await synod
     .createGroup({ groupId, name: listing.title, members: [listing.seller, user] })

@@ -60,6 +60,7 @@ try {
 } catch (error) {
   console.error('The conversion failed:', error instanceof InputError ? error.message : error)
   process.exitCode = 1
-  // A pipe hides the exit code. This bad line keeps `synod import` from reporting success.
+  // If the output is piped into `synod import`, the pipe hides this program's exit code. So write
+  // an invalid line, which keeps `synod import` from reporting success.
   if (!process.stdout.isTTY && error.code !== 'EPIPE') await write({ type: 'conversion failed' })
 }

@@ -1,4 +1,5 @@
-// Tests without a cluster. The TypeScript SDK's cluster tests run them, and import the sample.
+// Tests of the conversion that need no cluster. The TypeScript SDK's cluster tests run this file,
+// and also import the sample export into a cluster.
 
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
@@ -246,7 +247,8 @@ test("direct messages keep an app's words, and a group of them is named after it
   assert.deepEqual([group[1].name, messageText, system], ['Ann, Ben, Cy', 'Slackbot: hi', true])
   assert.equal(message[1].reactions, undefined)
   assert.match(report, /1 reactions of third parties/)
-  // A system message would hide its file.
+  // The message with a file is not converted to a system message, because a system message would
+  // hide the file.
   assert.deepEqual([message[2].system, message[2].attachmentURI], [undefined, ['https://a.b/a']])
 })
 

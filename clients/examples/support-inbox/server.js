@@ -11,7 +11,8 @@ const agents = ['ada', 'tom']
 for (const [id, displayName] of Object.entries(users)) await synod.putUser(id, { displayName })
 
 const app = express().use(express.static('public'), express.json())
-// For a trial only: it believes the URL. Take the user from your own login instead.
+// For a trial only: this trusts the user id in the URL without any check. In a real application,
+// take the user from your own login instead.
 app.use((request, response, next) => {
   request.user = request.query.user
   return Object.hasOwn(users, request.user) ? next() : response.sendStatus(401)
@@ -32,7 +33,8 @@ app.post('/tickets/:id/:action', async ({ user, params: { id, action } }, respon
   if (!agents.includes(user) || !/^ticket-[\da-f-]+$/.test(id)) return response.sendStatus(403)
   const closes = action === 'close'
   const tags = closes ? ['closed'] : ['open', `agent:${user}`]
-  // Without permissions, a closed ticket can only be read. `{}` restores the default ones.
+  // Closing a ticket takes away the members' permissions, so they can only read it. `{}` restores
+  // the default permissions.
   await synod.updateGroup(id, { tags, permissions: closes ? { member: [] } : {} })
   const messageText = `${users[user]} ${closes ? 'closed' : 'took'} this ticket.`
   response.json(await synod.asUser(user).send({ groupId: id, messageText, system: true }))

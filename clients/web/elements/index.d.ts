@@ -89,7 +89,7 @@ export interface ChatConversation extends OpenConversation {
 /** An entry that you add to the menu of a message. */
 export interface MessageAction {
   label: string
-  /** Called when the user chooses it. An exception is logged. */
+  /** Called when the user chooses this action. If it throws, the exception is logged. */
   run(): unknown
 }
 

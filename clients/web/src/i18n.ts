@@ -18,7 +18,7 @@ export type Translate<Key extends string> = (
   values?: Record<string, string | number | boolean | Date>,
 ) => string
 export interface Translator<Key extends string> extends Translate<Key> {
-  /** The attributes of the element that contains the texts. */
+  /** The `lang` and `dir` attributes to set on the element that contains the translated texts. */
   locale: { lang: string; dir: 'ltr' | 'rtl' }
   /**
    * The locale for dates and numbers. Until `use` is called with a language, it is undefined, which
@@ -99,7 +99,10 @@ export function createTranslator<English extends Catalogue & Record<SharedKey, s
       return t(key, values)
     }
   }
-  /** Returns the best catalogue for these tags; undefined if that is English, or cannot be fetched. */
+  /**
+   * Loads the catalogue of the language that best matches the language tags in `tags`. Returns
+   * undefined if that language is English, or if its catalogue cannot be fetched.
+   */
   async function load(tags: readonly string[]) {
     const language = chooseLanguage(['en', ...loaders.keys()], tags)
     if (language === 'en') return undefined

@@ -4,14 +4,17 @@ import { createRequire } from 'node:module'
 
 const table = createRequire(import.meta.url)('emoji-datasource')
 const byName = new Map(table.flatMap((entry) => entry.short_names.map((name) => [name, entry])))
-// Slack's own name for what `:)` used to become.
+// Slack has a name of its own for the emoji into which it used to convert `:)`.
 byName.set('simple_smile', byName.get('slightly_smiling_face'))
 
 /** Decodes code points such as `1f44d-1f3fb`. */
 export const fromCodePoints = (hex) =>
   String.fromCodePoint(...hex.split('-').map((point) => parseInt(point, 16)))
 
-/** Returns the emoji for `tada` or `+1::skin-tone-2`; undefined for a workspace's own. */
+/**
+ * Returns the emoji for a Slack emoji name, such as `tada` or `+1::skin-tone-2`. Returns undefined
+ * for a workspace's custom emoji.
+ */
 export function emoji(fullName) {
   const [name, tones] = fullName.split('::skin-tone-')
   const entry = byName.get(name)

@@ -23,7 +23,10 @@ async function* zipFiles(location) {
   }
 }
 
-/** `directory` is a Buffer, because a badly unpacked name need not be UTF-8. */
+/**
+ * Yields the files below `directory`. `directory` is a Buffer, because the names in a badly
+ * unpacked export may not be valid UTF-8.
+ */
 async function* directoryFiles(directory, prefix = '') {
   for (const name of await readdir(directory, 'buffer')) {
     const location = Buffer.concat([directory, Buffer.from('/'), name])

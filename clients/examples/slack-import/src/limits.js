@@ -19,9 +19,13 @@ export function truncate(text, bytes) {
   return text.slice(0, segmenter.segment(text.slice(0, read + 2)).containing(read).index || read)
 }
 
-/** Replaces lone surrogates, and divides characters of too many code points with zero-width spaces. */
+/**
+ * Replaces lone surrogates. Also breaks up any grapheme cluster that has too many code points, by
+ * inserting zero-width spaces.
+ */
 export function validText(text) {
-  // Segmenting is slow, and such a character is a long run outside ASCII.
+  // Segmenting is slow, so only segment long runs of non-ASCII text. A character with too many code
+  // points always contains such a run.
   return text.toWellFormed().replace(/\p{ASCII}?(?:\P{ASCII}{16,}\p{ASCII}?)+/gu, (run) => {
     let valid = ''
     for (const { segment } of segmenter.segment(run)) {
@@ -46,7 +50,7 @@ export function splitText(text) {
   return [...parts, rest]
 }
 
-/** Returns `text` in at most `bytes`, and reports a cut. */
+/** Truncates `text` to at most `bytes` bytes. If anything is cut off, records that in `report`. */
 export function fitText(text, bytes, report) {
   const whole = validText(text).normalize()
   const fitted = truncate(whole, bytes)

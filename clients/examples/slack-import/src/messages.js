@@ -19,7 +19,10 @@ import { Renderer, withoutTokens } from './renderer.js'
 import { readHistory } from './slack-export.js'
 import { UNKNOWN_USER } from './users.js'
 
-/** The subtypes that nobody can read in Slack. Every other one is kept. */
+/**
+ * The message subtypes that Slack does not show to anyone. Messages of all other subtypes are
+ * imported.
+ */
 const HIDDEN = new Map([
   ['tombstone', 'messages that were deleted in Slack'],
   ['message_deleted', 'messages that were deleted in Slack'],
@@ -36,7 +39,10 @@ const contentOf = (message) => [authorId(message), message.text]
 export class MessageConverter {
   /** The `messageId` that replies refer to, by `thread_ts`. */
   #threads = new Map()
-  /** The `ts` of the messages that have replies, and of those of them that were deleted or kept. */
+  /**
+   * `#roots` has the `ts` of each message that has replies. `#deletedRoots` has those of them that
+   * were deleted, and `#keptRoots` those that were converted.
+   */
   #roots
   #deletedRoots = new Set()
   #keptRoots = new Set()
@@ -89,9 +95,10 @@ export class MessageConverter {
     for (const file of message.files ?? (message.file ? [message.file] : []))
       files.push(await this.#file(file, sender, place))
 
-    // A reply that was also sent to the channel has a copy of its root.
+    // If a reply was also sent to the channel, Slack includes a copy of the thread's root in it.
+    // Quote that copy, unless the root itself was converted.
     const quoted = message.root && !this.#keptRoots.has(rootTs) ? [message.root] : []
-    // A comment on a canvas has a copy of what it is about.
+    // A comment on a canvas includes a copy of the content that it comments on.
     const subjects = message.document_comment?.object_stubs?.flatMap((it) => it.message ?? []) ?? []
     const attachments = [...(message.attachments ?? []), ...quoted, ...subjects]
     const renderer = new Renderer(this.#context, system)
@@ -134,7 +141,12 @@ export class MessageConverter {
     return lines
   }
 
-  /** A direct conversation has only its two senders, although apps write into Slack's. */
+  /**
+   * Returns the user to import as the sender of a message by `author`.
+   *
+   * In Slack, an app can write into a direct conversation, but in Synod only its two users can. A
+   * message by any other author is attributed to the user with the lower id.
+   */
   #senderFor(author) {
     const { pair } = this.#target
     return !pair || pair.includes(author)
@@ -155,7 +167,13 @@ export class MessageConverter {
     }
   }
 
-  /** Returns who sends a message, and a `prefix` that names its author if clients would not. */
+  /**
+   * Returns the user under whose name a message is imported (`sender`), and whether it becomes a
+   * system message.
+   *
+   * If clients would not show the real author's name, `prefix` holds that name, to be put before
+   * the text. Otherwise `prefix` is empty.
+   */
   #attribution(message, hasReplies) {
     // A bot can post each message under another name.
     const alias = message.bot_id || !message.user ? message.username : undefined
@@ -163,7 +181,8 @@ export class MessageConverter {
     const author = this.#context.users.get(id, message.bot_profile?.name || alias)
     const name = validText(alias || author.displayName)
     const sender = this.#senderFor(author)
-    // Clients show nothing of a system message but its text.
+    // Clients show only the text of a system message. So a message with replies, reactions or files
+    // must not become a system message.
     const hasMore = hasReplies || message.reactions || message.files || message.file
     if (sender !== author) {
       const form = hasMore ? "under a member's name" : 'system messages'
@@ -177,9 +196,12 @@ export class MessageConverter {
   }
 
   /**
-   * Starts the thread of a reply whose root is missing, and returns the lines to write before it.
-   * A placeholder has the root's sender and id, so the replies join the real root if an earlier
-   * import stored it. If that sender is unknown, the first reply becomes the root.
+   * Starts a thread for a reply whose root message is missing from the export. Returns the lines to
+   * write before the reply.
+   *
+   * Normally this returns a placeholder for the root, with the real root's sender and id. If an
+   * earlier import stored the real root, the replies thus join it. If the root's sender is unknown,
+   * there is no placeholder, and this first reply becomes the root.
    */
   #replaceRoot(reply, messageId) {
     const rootTs = `${reply.thread_ts}`
@@ -189,7 +211,8 @@ export class MessageConverter {
       1,
       this.#place(reply),
     )
-    // Slack gives a deleted root to Slackbot.
+    // If a thread's root was deleted, Slack names Slackbot as its author, so the real author is
+    // unknown.
     const isKnown = author && author !== 'USLACKBOT' && !this.#deletedRoots.has(rootTs)
     if (!isKnown || !(Number(rootTs) < Number(reply.ts))) {
       this.#threads.set(rootTs, messageId)
@@ -200,7 +223,12 @@ export class MessageConverter {
     return [{ ...this.#envelope(sender, rootTs, reply), messageText: MISSING_ROOT_TEXT }]
   }
 
-  /** Returns Slack's record of a file with its `uri`, if it gets one, and `isAttached`. */
+  /**
+   * Uploads one of Slack's files if possible, and otherwise looks for a link to it.
+   *
+   * Returns Slack's record of the file with `uri` added, which is undefined if there is neither an
+   * upload nor a link. `isAttached` is set if the file was uploaded.
+   */
   async #file(file, sender, place) {
     const { source, uploader } = this.#context
     const content = source.content(file.id)
@@ -221,7 +249,10 @@ export class MessageConverter {
     return { ...file, uri }
   }
 
-  /** A user has one reaction to a message, so their emoji are joined. */
+  /**
+   * Converts the reactions to a message. In Synod, a user can have only one reaction to a message,
+   * so all of a user's emoji are joined into one reaction.
+   */
   #reactions(message) {
     const place = this.#place(message)
     // Until 2018, reactions belonged to the file or the comment.

@@ -23,7 +23,7 @@ const MARKUP = new RegExp(
   'gi',
 )
 const STYLES = { code: '`', strike: '~~', italic: '_', bold: '**' }
-/** The fields of blocks and their elements that people see. */
+/** The fields of Slack's blocks and block elements whose values are shown to people. */
 const VISIBLE_FIELDS = new Set([
   'text',
   'title',
@@ -42,12 +42,18 @@ const VISIBLE_FIELDS = new Set([
   'initial_date',
   'initial_time',
 ])
-/** Two noncharacters enclose a mentioned user's id until the text around it is known. */
+/**
+ * Matches the placeholder of a mention: the user's id between two Unicode noncharacters. The
+ * placeholder is replaced last, because the spacing of a mention depends on the text around it.
+ */
 const MENTION = /\ufdd0(\w+)\ufdd1/g
 
 export const decodeEntities = (text) => text.replace(/&(?:amp|lt|gt);/g, (it) => ENTITIES[it])
 
-/** Removes Slack's tokens from URLs. That of an export opens all its files, also the private ones. */
+/**
+ * Removes Slack's access tokens from URLs. An export's token gives access to all files of the
+ * export, including the private ones.
+ */
 export const withoutTokens = (text) =>
   text.replace(/([?&])\w+=xox[a-z][\w.%]*-[\w%-]+(&?)/g, (_, before, after) =>
     after ? before : '',
@@ -63,7 +69,10 @@ function words(text) {
   return bare.match(/[\p{L}\p{N}]+|\p{Extended_Pictographic}/gu) ?? []
 }
 
-/** Slack says many things twice. Returns `text` only if it has a word that `shown` lacks. */
+/**
+ * Returns `text` if it has a word that is not in `shown`, and otherwise an empty string. This
+ * avoids duplicates, because a Slack message often has the same text in several fields.
+ */
 function unlessRepeated(text, shown) {
   if (!shown || !text) return text
   const known = new Set(words(shown))
@@ -99,24 +108,36 @@ function linkedName(uri) {
 export class Renderer {
   /** The ids of the users whom the text mentions. */
   mentions = new Set()
-  /** The names of the workspace's own emoji in its rich text. */
+  /** The names of the workspace's custom emoji that occur in the message's rich text. */
   customEmoji = new Set()
-  /** How many files the messages that it quotes have. They stay with those, and are only linked. */
+  /**
+   * The number of files in the messages that this message quotes. These files stay with the quoted
+   * messages, and this message only links to them.
+   */
   quotedFiles = 0
-  /** Rich text has only the id of a user group or of a foreign channel. `text` has its name. */
+  /**
+   * Display names of user groups and of foreign channels. A message's rich text has only their ids,
+   * so the names are taken from its `text` field.
+   */
   #labels = new Map()
   #users
   #channelNames
   #isSystem
 
-  /** Clients show a system message as it is, so it gets names in place of mentions. */
+  /**
+   * `isSystem` says whether this renders a system message. Clients show the text of a system
+   * message unchanged, so its mentions are written as plain names.
+   */
   constructor({ users, channelNames }, isSystem) {
     this.#users = users
     this.#channelNames = channelNames
     this.#isSystem = isSystem
   }
 
-  /** Returns the text. `files` are Slack's records, with our `uri` and `isAttached`. */
+  /**
+   * Returns the text of a Slack message, converted for Synod. `files` are Slack's records of the
+   * message's files, to which the importer has added the fields `uri` and `isAttached`.
+   */
   render(message, files) {
     let text = this.#body(message)
     for (const extra of [
@@ -134,7 +155,11 @@ export class Renderer {
     return validText(withoutTokens(this.#resolveMentions(text)))
   }
 
-  /** With `blocks`, `text` is a copy or the text of the notification. */
+  /**
+   * Renders a message's body. If the message has `blocks`, its `text` is either a copy of their
+   * content or the text for a notification. So `text` is shown only if it does not repeat the
+   * blocks.
+   */
   #body({ text, blocks }) {
     const copy = this.#markup(text)
     const shown = this.#block(blocks)
@@ -180,7 +205,13 @@ export class Renderer {
     return isPlain ? `@${displayName}` : `\ufdd0${id}\ufdd1`
   }
 
-  /** Clients show `@id` as a name if the message lists the id, and it is not part of a longer word. */
+  /**
+   * Replaces each mention with `@id`, and adds the id to `mentions`. Beyond `MENTIONS_MAX` users,
+   * it writes the display name instead.
+   *
+   * Clients show `@id` as a name only if the message lists the id and `@id` is not part of a longer
+   * word. A space is therefore inserted where the mention would touch a word.
+   */
   #resolveMentions(text) {
     return text.replace(MENTION, (match, id, at) => {
       const { userId, displayName } = this.#users.get(id)
@@ -252,7 +283,8 @@ export class Renderer {
       case 'text':
         return span.text ?? ''
       case 'link':
-        // Slack escaped the URLs of old messages when it gave them blocks.
+        // When Slack converted old messages to its block format, it escaped their URLs. Undo that
+        // escaping.
         return link(decodeEntities(span.url ?? ''), span.text, isPlain)
       case 'emoji':
         return this.#emoji(span)
@@ -302,14 +334,16 @@ export class Renderer {
       this.#block(attachment.actions),
       field('footer'),
     ])
-    // A bot writes its own fallback. That of a preview is made from its content.
+    // `fallback` is the attachment's plain-text version. For a link or message preview, it is made
+    // from the content and adds nothing, so leave it out. A bot writes its own fallback, so keep
+    // that unless it repeats what is shown.
     if (content && (attachment.from_url || attachment.is_msg_unfurl)) return shown
     return joinLines([unlessRepeated(field('fallback'), `${field('pretext')} ${shown}`), shown])
   }
 
   #file(file, shown) {
     const name = file.name || file.title || (file.mode === 'tombstone' ? 'deleted' : 'not exported')
-    // That of an e-mail, a snippet, a post or a recording.
+    // The text content, if the file is an e-mail, a snippet, a post or a recording.
     const content = file.plain_text || file.preview || file.transcription?.preview?.content
     const captions = new Set([
       file.title,

@@ -1,6 +1,9 @@
 const EXAMPLES_MAX = 3
 
-/** Counts what became of an export. Each method takes a plural noun, a number and an example. */
+/**
+ * Counts which parts of an export were kept, altered or lost. The methods that count take `what` (a
+ * plural noun that names the items) and `count`. `altered` and `lost` also take an example.
+ */
 export class Report {
   sections = { Kept: new Map(), 'Kept in another form': new Map(), 'Not kept': new Map() }
 
@@ -34,7 +37,8 @@ export class Report {
         lines.push(`${count.toLocaleString('en').padStart(10)} ${what}${shown}`)
       }
     }
-    // The examples come from the export, and must not control the terminal.
+    // Replace control characters. The examples are text from the export, which must not be able to
+    // send escape sequences to the terminal.
     return lines.map((line) => line.replace(/\p{Cc}/gu, '?')).join('\n')
   }
 }

@@ -15,12 +15,18 @@ const CONVERSATION_LISTS = {
   canvasComments: 'file_conversations.json',
 }
 const DAY = /(^|\/)\d{4}-\d\d-\d\d\.json$/
-/** Download tools save a file as `ID/name` or `ID-name`. A name may begin with another file's id. */
+/**
+ * Extracts a file's id from its path. Download tools save a file as `ID/name` or `ID-name`. The
+ * name itself may begin with the id of another file, which must not be matched.
+ */
 const FILE_ID = /(?:^|\/)(F[A-Z]*\d[A-Z0-9]*)(?:\/[^/]*|[-_.][^/]*)?$/
-/** What unzip programs mistake UTF-8 for. */
+/** UTF-8, and the encodings in which unzip programs may wrongly decode a UTF-8 folder name. */
 const CODE_PAGES = ['utf8', 'cp437', 'cp850', 'cp866', 'cp1252', 'latin1', 'macintosh']
 
-/** Removes the differences that file systems make to a name. */
+/**
+ * Normalizes a folder name, so that it compares equal even if a file system has changed its Unicode
+ * form or replaced its reserved characters.
+ */
 const folderKey = (name) => name.normalize().replace(/[<>:"/\\|?*]/g, '_')
 
 function folderKeys({ id, name }) {
@@ -37,7 +43,9 @@ function append(lists, key, item) {
 export class SlackExport {
   /** The files of the days, by folder. */
   #folders = new Map()
-  /** The other files by path, until they are used. */
+  /**
+   * All other files of the export, by path. A file is removed from this map once it has been used.
+   */
   #unused = new Map()
   #contents = new Map()
 
@@ -62,7 +70,10 @@ export class SlackExport {
     }
   }
 
-  /** Returns the list in a file, once. It is empty if the export lacks the file. */
+  /**
+   * Returns the list in the file at `path`, and marks the file as used. Returns an empty list if
+   * the export has no such file, or if the file was already taken.
+   */
   async takeList(path) {
     const file = this.#unused.get(path)
     this.#unused.delete(path)
@@ -81,8 +92,11 @@ export class SlackExport {
   }
 
   /**
-   * Returns Slack's conversations, each with its `kind` and the files of its `days`, and the days
-   * that `folderMapping` leaves out. Throws if a folder does not belong to exactly one conversation.
+   * Returns the export's `conversations` and `omittedDays`.
+   *
+   * Each conversation has its `kind`, and its message files in `days`. `omittedDays` has the files
+   * of the folders that `folderMapping` maps to `null`. Throws if any other folder does not belong
+   * to exactly one conversation.
    */
   async conversations(folderMapping) {
     const conversations = []
@@ -115,7 +129,10 @@ export class SlackExport {
     return { conversations, omittedDays }
   }
 
-  /** Returns the file with the bytes of Slack's file `id`, if they are at hand. */
+  /**
+   * Returns the local file that holds the content of the Slack file `id`, or undefined if there is
+   * none. Marks that file as used.
+   */
   content(id) {
     const file = this.#contents.get(id)
     this.#unused.delete(file?.path)
@@ -130,9 +147,12 @@ export class SlackExport {
 const hasTime = ({ ts }) => /^\d+(\.\d+)?$/.test(ts) && ts * 1000 <= Date.now()
 
 /**
- * Reads a conversation's days. Returns `roots`, the `ts` of each message that has replies, and
- * `messages`, an async iterable in order of time. Neither a file nor the sequence of files need be
- * sorted, so each is read twice: a message waits in memory only while an unread file starts before it.
+ * Reads the files of a conversation's days. Returns `roots`, the `ts` of each message that has
+ * replies, and `messages`, an async iterable in order of time.
+ *
+ * The messages in a file need not be sorted, and neither do the files. So each file is read twice.
+ * The first pass finds the time of the file's earliest message. In the second pass, a message then
+ * has to wait in memory only while an unread file starts before it.
  */
 export async function readHistory(days, report) {
   const roots = new Set()

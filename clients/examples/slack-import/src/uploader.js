@@ -1,4 +1,5 @@
-// Uploads files as their senders, since a message can attach only what its sender may read.
+// Uploads each file in the name of the user who sent it, because a message can attach only files
+// that its sender may read.
 
 import { appendFileSync, readFileSync } from 'node:fs'
 import { posix } from 'node:path'
@@ -6,7 +7,10 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { InputError } from './errors.js'
 
 const RETRY_PERIOD_MS = 120_000
-/** These concern one file or user. Any other problem stops the conversion. */
+/**
+ * The problem codes that concern only one file or one user. An upload that is refused with one of
+ * these codes does not stop the conversion, but any other problem does.
+ */
 const REFUSALS = new Set([
   'too_large',
   'quota_exceeded',
@@ -32,7 +36,10 @@ export class Uploader {
   #journal
   #uris
 
-  /** The file `journal` remembers each upload, so that another run writes the same lines. */
+  /**
+   * `journal` is a file that records the URI of each upload. A later run reuses those URIs, and so
+   * writes the same import lines.
+   */
   constructor(url, apiKey, journal) {
     if (!apiKey)
       throw new InputError('set SYNOD_API_KEY to a key with the scopes users and messages')
@@ -42,7 +49,10 @@ export class Uploader {
     this.#uris = readJournal(journal)
   }
 
-  /** Stores `content` as Slack's `file`. Returns `{ uri }`, or a problem's code as `{ refusal }`. */
+  /**
+   * Uploads `content`, which is the data of the Slack file `file`. Returns `{ uri }`, or `{ refusal
+   * }` with the problem's code if the cluster refuses the file.
+   */
   async upload(file, content, sender) {
     await this.#createUser(sender)
     const key = `${sender.userId} ${file.id}`
@@ -50,7 +60,8 @@ export class Uploader {
     if (known && !(await this.#isGone(known, sender))) return { uri: known }
 
     const name = encodeURIComponent((file.name || posix.basename(content.path)).toWellFormed())
-    // The cluster would take a multipart body apart.
+    // Send a `multipart/*` or malformed type as `application/octet-stream`. The cluster would parse
+    // a multipart body into its parts, instead of storing it as it is.
     const hasType = /^(?!multipart\/)[\w.+-]+\/[\w.+-]+$/i.test(file.mimetype)
     const headers = {
       'synod-user': sender.userId,
@@ -67,7 +78,10 @@ export class Uploader {
     return { uri }
   }
 
-  /** Leaves a suspension to the import, because a suspended user cannot upload. */
+  /**
+   * Creates the user who will upload a file. A user who should be suspended is not suspended here,
+   * because a suspended user cannot upload. The import suspends them later.
+   */
   async #createUser({ userId, displayName }) {
     if (this.#createdUsers.has(userId)) return
     const headers = { 'content-type': 'application/x-ndjson' }
@@ -77,7 +91,11 @@ export class Uploader {
     this.#createdUsers.add(userId)
   }
 
-  /** An upload expires unless it is imported, and a rehearsal may have used another cluster. */
+  /**
+   * Returns whether a file that was uploaded earlier is no longer available at `uri`. An upload
+   * expires unless it is imported. It may also have gone to another cluster, during a rehearsal of
+   * the import.
+   */
   async #isGone(uri, { userId }) {
     const { problem } = await this.#request('GET', uri, {
       'synod-user': userId,

@@ -17,14 +17,20 @@ export class Users {
   constructor(records, mapping, report) {
     this.#mapping = mapping
     this.#report = report
-    // If several accounts are mapped to one user, the first decides on the name and state.
+    // If several Slack accounts are mapped to one user, the account that is added first determines
+    // the user's name and state. So add the deleted accounts last.
     for (const record of records) if (!record.deleted) this.#add(record)
     for (const record of records) if (record.deleted) this.#add(record)
     const profiles = records.filter(({ profile }) => profile).length
     report.lost('profiles, apart from the display name', profiles)
   }
 
-  /** Returns `{ userId, displayName, isSuspended, isAdmin, isGuest, canOwn }`. `name` is for an unlisted user. */
+  /**
+   * Returns the user with the Slack id `id`, as `{ userId, displayName, isSuspended, isAdmin,
+   * isGuest, canOwn }`.
+   *
+   * A user who is not known yet is added as an unlisted user. `name` is used only in that case.
+   */
   get(id, name) {
     if (this.#bySlackId.has(id)) return this.#bySlackId.get(id)
     if (id === UNKNOWN_USER) return this.#add({ id, name: 'Unknown user', deleted: true })

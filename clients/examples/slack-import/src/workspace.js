@@ -7,7 +7,11 @@ import { MessageConverter } from './messages.js'
 import { decodeEntities } from './renderer.js'
 import { UNKNOWN_USER, Users } from './users.js'
 
-/** A group holds 1,024 members and cannot become a channel, so this leaves it space to grow. */
+/**
+ * A Slack conversation with more members than this is imported as a channel instead of a group. A
+ * group can hold 1,024 members, but it can never be turned into a channel, so this lower limit
+ * leaves it room to grow.
+ */
 const GROUP_MEMBERS_MAX = 800
 /** Slack allows 250 characters. */
 const TOPIC_BYTES_MAX = 2_000
@@ -18,7 +22,10 @@ const DOCUMENT_LISTS = {
   'huddle_transcripts.json': 'huddle transcripts',
 }
 
-/** Yields the import lines of the `SlackExport` in `source`, and counts in `report`. `uploader` is optional. */
+/**
+ * Yields the import lines of the `SlackExport` in `source`, and records counts in `report`.
+ * `uploader` is optional.
+ */
 export async function* convertWorkspace({ source, mapping, uploader, report }) {
   const users = new Users(await source.users(), mapping.users, report)
   const { conversations, omittedDays } = await source.conversations(mapping.folders)
@@ -26,7 +33,8 @@ export async function* convertWorkspace({ source, mapping, uploader, report }) {
   const channelNames = new Map(conversations.map(({ id, name }) => [id, name]))
   const context = { source, users, channelNames, uploader, report }
 
-  // Bots and the guests of shared channels are named only in messages, and may appear before those.
+  // Collect the authors of all messages first. The export names bots and the guests of shared
+  // channels only in their messages, but may refer to them before those messages.
   for (const { id, days } of conversations) {
     if (groupIds.get(id) === null) continue
     for (const day of days) for (const message of await readList(day)) users.noteAuthor(message)
@@ -75,7 +83,8 @@ function assignGroupIds(conversations, mapping) {
     taken.add(groupId)
     groupIds.set(id, groupId)
   }
-  // A misspelt name would import a channel that was to be left out.
+  // Refuse a mapping that names an unknown channel. If a name was misspelt, a channel that the user
+  // meant to leave out would otherwise be imported.
   if (unused.size > 0)
     throw new InputError(`the export has no channel ${[...unused].join(', ')}. Correct --map`)
   return groupIds
@@ -84,7 +93,12 @@ function assignGroupIds(conversations, mapping) {
 const membersOf = ({ members }, users) => [...new Set(members.map((id) => users.get(id)))]
 const isDirect = ({ kind }, members) => kind === 'direct' && [1, 2].includes(members.length)
 
-/** Accounts that are mapped to one user share their direct conversations, which must be in order of time. */
+/**
+ * Merges the direct conversations that are between the same two users.
+ *
+ * Such duplicates arise when several Slack accounts are mapped to one user. They become a single
+ * conversation, whose messages must be in order of time.
+ */
 function mergeDirectConversations(conversations, users) {
   const byPair = new Map()
   for (const conversation of conversations) {
@@ -144,13 +158,20 @@ function* groupLines(conversation, groupId, members, context) {
 }
 
 function groupName({ id, kind, name }, members) {
-  // Slack shows the members' names in place of `mpdm-ann--ben--cy-1`.
+  // A group direct message has a generated name such as `mpdm-ann--ben--cy-1`. Use the members'
+  // names instead, as Slack does when it shows the conversation.
   if (!name || (kind === 'groupDirect' && name.startsWith('mpdm-')))
     return members.map(({ displayName }) => displayName).join(', ') || id
   return kind === 'canvasComments' ? name.replace(/^FC:\w+:/, 'Comments on ') : name
 }
 
-/** Prefers the creator, then an admin of the workspace. Only a public channel may get an outsider. */
+/**
+ * Chooses a channel's owner: its creator if possible, and otherwise preferably an admin of the
+ * workspace.
+ *
+ * If no member can own the channel, a user who is not a member may be chosen, but only for a public
+ * channel.
+ */
 function chooseOwner({ kind, creator }, members, users) {
   const creatorUser = creator && users.get(creator)
   const best = (candidates) => {

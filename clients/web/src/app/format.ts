@@ -130,7 +130,8 @@ export function formatDuration(seconds: number): string {
 export function formatProblem({ code, detail, field, expected }: Problem): string {
   if (code === 'too_large' && field === 'files')
     return t('files.overLimit', { limit: formatSize(expected) })
-  // For these two codes, take the detail to show from the end of the SDK's description.
+  // The texts for these two codes include a detail (the reason or the blocked directive). Extract
+  // it from the end of the SDK's description.
   if (code === 'encryption_refused')
     return t('problem.encryption_refused', { reason: sentence(detail.replace(/^.*?: /, '')) })
   if (code === 'crypto_blocked')

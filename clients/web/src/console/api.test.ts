@@ -5,7 +5,10 @@ afterEach(() => {
   vi.unstubAllGlobals()
 })
 
-/** A page at `https://page` and five nodes, of which only `alive` answers. Records each request's host. */
+/**
+ * Simulates a page at `https://page` and five nodes. Only the host `alive` answers requests. The
+ * host of each request is recorded in `hosts`.
+ */
 function setUp(alive: string, answer = () => Response.json({})) {
   const hosts: string[] = []
   vi.stubGlobal('location', { origin: 'https://page' })

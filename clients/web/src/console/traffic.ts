@@ -76,7 +76,10 @@ function measure(then: Report | undefined, now: Report): Traffic {
   }
 }
 
-/** Interpolates within a cumulative bucket, as `histogram_quantile` of Prometheus does. */
+/**
+ * Estimates a percentile, in milliseconds, from a cumulative histogram. Like `histogram_quantile`
+ * of Prometheus, it interpolates linearly within the bucket that contains the percentile.
+ */
 function percentileMs(buckets: Report['ackLatency'], fraction: number): number | undefined {
   const rank = fraction * (buckets.at(-1)?.count ?? 0)
   if (rank <= 0) return undefined

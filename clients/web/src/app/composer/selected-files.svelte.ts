@@ -10,7 +10,7 @@ const FILES_MAX = 32
 
 export class SelectedFiles {
   items = $state.raw<FileToSend[]>([])
-  /** Why files of the last selection were refused. */
+  /** The reasons why some of the files in the last selection were refused. */
   problems = $state.raw<string[]>([])
   /** The number of file selections that are still being checked and measured. */
   #preparing = $state(0)

@@ -1,4 +1,5 @@
-// Which messages of a scrolling log are on the screen. Their elements have the id `message-<seq>`.
+// Finds out which messages of a scrolling log are on the screen. The element of each message has
+// the id `message-<seq>`.
 
 /** A message counts as seen even if up to this many pixels of its end are cut off. */
 const TOLERANCE_PX = 8

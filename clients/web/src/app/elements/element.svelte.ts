@@ -28,7 +28,7 @@ import { Session } from './session.svelte'
 /** The styles of all components, which `vite.elements.config.ts` inserts. */
 declare const SYNOD_ELEMENT_STYLES: string
 
-/** The attributes, by the property that reflects each. */
+/** Maps each of the element's properties to the name of the attribute that it reflects. */
 const ATTRIBUTES = {
   url: 'url',
   userId: 'user-id',
@@ -39,7 +39,7 @@ const ATTRIBUTES = {
   tag: 'tag',
   hide: 'hide',
 }
-/** The properties that have no attribute. */
+/** The element's properties that have no matching HTML attribute. */
 const FUNCTIONS = ['token', 'renderCustom', 'conversationTitle', 'messageActions']
 /**
  * If `token` is still not set after this long, the element reports an error. Until then, the

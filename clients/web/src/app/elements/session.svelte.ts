@@ -125,8 +125,8 @@ export class Session {
         token: async (request) => {
           const first = spare
           spare = null
-          // Use the newest token function only if the URL is unchanged, because otherwise it may
-          // belong to another cluster.
+          // Use the element's newest token function only if the URL is unchanged. If the URL has
+          // changed, that function may return tokens for another cluster.
           const latest = this.#options?.url === url ? this.#options.token : token
           const result = first ?? (await requestToken(latest, request))
           if (result === null && !this.chat && attempt === this.#attempt) this.#fail(signedOut())
@@ -203,8 +203,10 @@ export class Session {
   }
 
   /**
-   * Sets the error, and reports it only if it is new. Otherwise there could be a loop: an error
-   * listener that renders again may set a new token function, which restarts the chat.
+   * Sets the error, and reports it only if it differs from the previous one.
+   *
+   * Reporting every error could cause a loop. The error listener may render the page again and so
+   * set a new token function. That restarts the chat, which may fail with the same error.
    */
   #setError(error: SynodError | undefined): void {
     const isNew = error?.code !== this.error?.code || error?.field !== this.error?.field

@@ -31,8 +31,8 @@ export interface EmojiData {
   /** `group` is the number that Emojibase gives a category. `skinTone` is from 1 to 5, or 0 for none. */
   inGroup(group: number, skinTone: number): Promise<Emoji[]>
   /**
-   * Returns the emoji for which each word of `query` is a prefix of one of their words. Emoji whose
-   * short code starts with the query come first.
+   * Returns the emoji that match `query`. An emoji matches if every word of the query is a prefix
+   * of one of the emoji's words. Emoji whose short code starts with the query come first.
    */
   search(query: string, skinTone: number): Promise<Emoji[]>
 }
@@ -56,8 +56,9 @@ function toEmoji(found: NativeEmoji[], skinTone: number, query = ''): Emoji[] {
 export async function openEmojiData(): Promise<EmojiData> {
   const database = new Database({ dataSource })
   await database.ready()
-  // Once it is ready, the library checks for a newer list. That check fails offline, and the
-  // library has no public way to handle the failure. So catch it on the library's private promise.
+  // Once the database is ready, the library checks in the background for a newer emoji list. That
+  // check fails offline, and the library has no public way to handle the failure. So catch the
+  // error on the library's private promise.
   void (database as { _lazyUpdate?: Promise<void> })._lazyUpdate?.catch(() => {})
   return {
     inGroup: async (group, skinTone) => toEmoji(await database.getEmojiByGroup(group), skinTone),

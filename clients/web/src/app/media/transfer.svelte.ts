@@ -81,7 +81,10 @@ export async function saveFile(
   saveBlob(await client.files.download(uri, options), name)
 }
 
-/** Calls `onNear` when the element first comes within a screen of the visible part of the log. */
+/**
+ * Calls `onNear` when the element first comes within one screen's height of the visible part of the
+ * message log.
+ */
 export function whenNear(onNear: () => void): Attachment {
   return (element) => {
     const observer = new IntersectionObserver(

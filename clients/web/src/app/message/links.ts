@@ -89,7 +89,7 @@ export function splitLinks(text: string): { text: string; href?: string }[] {
  */
 export function hiddenHost(text: string, href: string): string | undefined {
   const { protocol, origin, host } = new URL(href)
-  // The text of a link to an e-mail address is always that address.
+  // A link to an e-mail address hides nothing, because its text is always the address itself.
   if (protocol === 'mailto:') return undefined
   if (href === `https://${text}`) text = href
   return text.toLowerCase().startsWith(origin) && /^$|[/?#]/.test(text.charAt(origin.length))

@@ -200,7 +200,10 @@ class Parser {
     return isRule ? { block: { kind: 'rule' }, end: start + 1 } : undefined
   }
 
-  /** A table as in GitHub's Markdown, with at least two columns. Rows beyond the budget stay as typed. */
+  /**
+   * Parses a table as in GitHub's Markdown, with at least two columns. Once the parser's budget of
+   * cells is used up, the remaining rows are not made part of the table and stay as typed.
+   */
   #table(lines: string[], start: number): Match {
     const header = cellsOf(lines[start])
     const dashes = header && cellsOf(lines[start + 1])

@@ -1,7 +1,10 @@
 // Splits an imported reaction into its emoji. A user can have only one reaction to a message, so if
 // they had several in the source system, the import joins them into one text.
 
-/** A longer text is not split. The cluster limits a reaction to 64 bytes. */
+/**
+ * `splitReaction` does not split a text that is longer than this. The cluster limits a reaction to
+ * 64 bytes.
+ */
 const REACTION_LENGTH_MAX = 64
 const NAMED_EMOJI = /(:[^:\s]+:)/
 const EMOJI = /[\p{Extended_Pictographic}\p{Regional_Indicator}]|\u20e3/u

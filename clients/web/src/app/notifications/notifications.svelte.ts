@@ -16,7 +16,10 @@ export class Notifications {
   /** Whether notifications also arrive while the page is closed. */
   push = $state<'off' | 'starting' | 'on' | 'failed'>('off')
   #worker = $state.raw<ServiceWorkerRegistration>()
-  /** The conversation of a clicked notification, until it is open. */
+  /**
+   * The conversation whose notification the user has clicked. It is cleared once that conversation
+   * is open.
+   */
   #clicked = $state(LINK.exec(location.hash)?.[1])
 
   constructor(private readonly chat: Chat) {

@@ -38,7 +38,10 @@ export class Access {
     return !this.host.hidden?.includes(feature)
   }
 
-  /** Returns whether to offer an action: the cluster allows it, and the application has left it on. Reactive. */
+  /**
+   * Returns whether to offer an action to the user. That requires that the cluster allows the
+   * action, and that the application has not turned it off. Reactive.
+   */
   can(conversation: Conversation, action: Capability & Feature): boolean {
     const { startEncryption, setRetention } = this.policies
     // A conversation's capabilities normally reflect the cluster's policies. But a conversation

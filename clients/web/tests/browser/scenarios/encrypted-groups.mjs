@@ -76,8 +76,8 @@ function sdkDevice(user, groupId) {
 async function rustTerminal(user, groupId) {
   const terminal = await terminalDevice(user)
   return {
-    // If the user is not in the group, the terminal opens their conversation with themselves, which
-    // is enough to publish a key package.
+    // If the user is not in the group, the terminal client opens the user's conversation with
+    // themselves instead. That is enough to make it publish a key package.
     open: (isMember) => terminal.open(isMember ? groupId : user),
     close: terminal.close,
     encrypt: () => terminal.send('/encrypt'),
@@ -92,7 +92,10 @@ class Group {
   members = new Set()
   #steps = []
   #conversation
-  /** Devices of members that may or may not have keys yet. */
+  /**
+   * The devices of a member whom the backend has just added. They may not have the group's keys
+   * yet, so `write` does not choose them as readers.
+   */
   #joining = []
 
   constructor(id) {

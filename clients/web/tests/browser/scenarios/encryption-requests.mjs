@@ -1,4 +1,5 @@
-// Requests for encryption that are refused or cancelled, and the keys across tabs and offline.
+// Tests of requests for encryption that are refused or cancelled, and of the encryption module in a
+// second tab and while offline.
 
 import assert from 'node:assert/strict'
 import { stored, waitForKeyPackages } from '../support/encryption.mjs'

@@ -57,8 +57,8 @@ scenario('jumping to an old message and back loads only a window of history', as
         return top > 0 && bottom < innerHeight
       }),
     )
-  // Check that scrolling up loads older messages without moving the visible ones. The test keeps
-  // the scroll event from the page until a new message has arrived.
+  // Check that scrolling up loads older messages without moving the visible ones. The test hides
+  // the scroll event from the page's listeners until a new message has arrived.
   const log = viv.page.getByRole('log')
   await until(
     'the newest are there',

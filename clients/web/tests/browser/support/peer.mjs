@@ -3,7 +3,10 @@
 import { createClient } from '@synod/sdk'
 import { until } from './until.mjs'
 
-/** Accepts a user's name for a direct conversation. */
+/**
+ * Converts a user's name into the peer of the direct conversation with that user. A peer is
+ * returned unchanged.
+ */
 const toPeer = (to) => (typeof to === 'string' ? { kind: 'direct', name: to } : to)
 
 /**
