@@ -113,8 +113,8 @@ pub enum LifecycleMode {
 /// The size and recipients of the clients' messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum TrafficPattern {
-    /// Send 300-byte messages with one recipient in 16 connected, like `synod bench send`, which
-    /// measures the capacity.
+    /// Send 300-byte messages, with only one in 16 recipients connected. This is the load with
+    /// which `synod bench send` measures the capacity.
     Bench,
     /// Send short messages that are all delivered and confirmed. The confirmations double the
     /// number of commands, so the default rate nearly saturates the cluster.
@@ -167,16 +167,18 @@ pub struct StepResult {
 /// The kind of a step, which determines its latency limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StepKind {
-    /// A planned change, limited by [`CHANGE_SLOWDOWN_MAX`].
+    /// A planned change to the cluster. [`CHANGE_SLOWDOWN_MAX`] limits how much it may slow down
+    /// sends.
     Change,
-    /// A planned change with `--stalls-only`. The limit is the same as for a kill.
+    /// A planned change in a run with `--stalls-only`. It is judged only by how long sends stall,
+    /// with the same limit as for a node kill.
     ChangeByStall,
     /// A replacement that copies gigabytes and saturates the disk that all nodes share. Only its
     /// duration is limited.
     LargeReplacement,
     /// A node was killed. Sends may stall until the failure is detected.
     Kill,
-    /// A node was isolated or reconnected. The limit is the same as for a kill.
+    /// A node was isolated or reconnected. Sends may stall for as long as after a kill.
     Partition,
     /// A leadership transfer. Sends may stall briefly.
     LeaderTransfer,

@@ -18,7 +18,8 @@ struct FaultInterval<'h> {
     took_effect: bool,
 }
 
-/// Returns the pairs of effective faults that overlapped, named as in the ledger.
+/// Returns the pairs of faults that both took effect and were active at the same time. Each pair is
+/// named as in the ledger.
 #[must_use]
 pub fn from_history(history: &History) -> Vec<String> {
     let mut intervals: Vec<FaultInterval<'_>> = Vec::new();

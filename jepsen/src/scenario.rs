@@ -85,8 +85,8 @@ pub struct ClusterSection {
     /// The size of a journal segment in bytes. Small segments cause frequent log purges. 0 uses the
     /// harness's default.
     pub segment_bytes: u64,
-    /// The number of log entries between a shard's snapshots, half of which are retained after a
-    /// snapshot. 0 uses the product's default.
+    /// The number of log entries between two snapshots of a shard. After a snapshot, the log keeps
+    /// half this many entries. 0 uses the product's default.
     pub snapshot_entries: u32,
     /// The time within which a node removes deleted rows from its files. 0 uses the product's
     /// default.

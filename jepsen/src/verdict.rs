@@ -69,8 +69,9 @@ pub fn analyze_standalone(history: &History) -> Analysis {
     };
     let faults = history.ops.iter().filter(is_attempt).count();
     let mut analysis = checkers::analyze(history, &expectations(faults, 1));
-    // If the run used encryption, require that it changed keys at least once. Without the scenario,
-    // the sign of encryption is a key commit, which only encrypted conversations have.
+    // If the run used encryption, require that it changed keys at least once. The scenario is not
+    // available here, so detect encryption by looking for a key commit, which only encrypted
+    // conversations have.
     if history.ops.iter().any(|op| matches!(op.value, OpValue::KeyCommit { .. })) {
         require_key_change(history, &mut analysis);
     }

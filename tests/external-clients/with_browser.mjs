@@ -88,7 +88,7 @@ application.listen(0, '127.0.0.1')
 await once(application, 'listening')
 const APPLICATION = `http://127.0.0.1:${application.address().port}/`
 
-/** Opens a page and runs a function in it. */
+/** Opens a page at `address`, and runs the function `what` in it with the argument `how`. */
 async function visit(address, how, what = talk) {
   const page = await browser.newPage()
   await page.goto(address)

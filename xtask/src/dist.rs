@@ -40,7 +40,7 @@ const COMPLETIONS: [(&str, &str); 3] = [
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
-/// Returns whether every file was made.
+/// Builds all files for distribution. Returns whether that succeeded.
 pub(crate) fn run() -> bool {
     build_all().inspect_err(|error| eprintln!("dist: {error}")).is_ok()
 }

@@ -56,8 +56,10 @@ const LAYERS: [(&str, i8); 38] = [
 /// Crates that may not depend on any workspace crate: `xtask` must build when nothing else does.
 const STANDALONE: [&str; 1] = ["xtask"];
 
-/// Third-party libraries (the package, or any package that starts with `package-`) and the crates
-/// that may depend on them. Replacing a library then affects only those crates.
+/// The third-party libraries that only certain crates may depend on, each with those crates.
+/// Replacing such a library then affects only the listed crates.
+///
+/// A name also covers every package that starts with that name and a hyphen.
 const RESTRICTED_LIBRARIES: [(&str, &[&str]); 14] = [
     ("openraft", &["raft"]),
     ("lsm-tree", &["store"]),

@@ -8,7 +8,8 @@ use crate::tree::SourceTree;
 
 const PAGE: &str = "docs/design/invariants.md";
 
-/// What a row may contain instead of a test while the feature is not implemented.
+/// The phrase that a table row may contain instead of the name of a test, while the row's feature
+/// is not implemented.
 const NOT_BUILT: &str = "not built";
 
 /// All invariants: conversations (C), delivery (D), Raft (R), membership (M), storage (S), assets
@@ -25,7 +26,8 @@ const INVARIANTS: [&str; 121] = [
     "S14", "S15", "S16",
 ];
 
-/// Checks the page against the list of invariants and the functions in the workspace.
+/// Checks that `docs/design/invariants.md` has a row for each invariant, and that the tests which
+/// the rows name exist in the workspace.
 pub(crate) fn check(tree: &SourceTree) -> Vec<Finding> {
     let Some(page) = tree.pages.get(PAGE) else {
         return vec![Finding::new(PAGE, 0, "is missing")];
@@ -72,7 +74,8 @@ fn parse_rows(page: &str) -> impl Iterator<Item = InvariantRow<'_>> {
         let cells: Vec<&str> = line.trim().split('|').map(str::trim).collect();
         let ["", invariant, _, _, tests, ""] = cells.as_slice() else { return None };
         let (letter, number) = invariant.split_at_checked(1)?;
-        // Accept any letter, so that a new category is checked as soon as it appears.
+        // An invariant's id is an uppercase letter for its category, followed by a number. Accept
+        // any uppercase letter, so that a new category is checked as soon as it appears.
         let is_invariant = letter.chars().all(|letter| letter.is_ascii_uppercase());
         let is_invariant = is_invariant && number.parse::<u32>().is_ok();
         is_invariant.then_some(InvariantRow { line: at + 1, invariant, tests })

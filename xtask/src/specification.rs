@@ -10,13 +10,14 @@ use crate::tree::SourceTree;
 
 const PAGE: &str = "docs/design/specification.md";
 
-/// What a row may contain instead of a test.
+/// The phrases that a row of the requirements table may contain instead of the name of a test.
 const WITHOUT_TEST: [&str; 2] = ["not built", "measured by"];
 
 /// The minimum number of rows.
 const REQUIREMENTS_MIN: usize = 64;
 
-/// Checks the page against the functions in the workspace.
+/// Checks the requirements table in `PAGE`. The tests that it names must exist as functions in the
+/// workspace.
 pub(crate) fn check(tree: &SourceTree) -> Vec<Finding> {
     let Some(page) = tree.pages.get(PAGE) else {
         return vec![Finding::new(PAGE, 0, "is missing")];

@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn subprocess_does_not_inherit_cargo_package_variables() {
-        // This test also runs under cargo, so the variables are set.
+        // This test itself runs under cargo, so cargo's package variables are set in its
+        // environment.
         let is_removed = |name: &str| {
             cargo().get_envs().any(|(variable, value)| variable == name && value.is_none())
         };

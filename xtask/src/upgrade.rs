@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use crate::subprocess::{self, check, program};
 use crate::{jepsen, paths};
 
-/// Names the binary of the previous version.
+/// The environment variable that holds the path of the previous version's binary.
 pub(crate) const PREVIOUS_RELEASE_VARIABLE: &str = "SYNOD_PREVIOUS_RELEASE";
 
 /// A replacement of text in a source file.

@@ -1,5 +1,5 @@
-//! The consumer of the event feed that the `feed` checker expects. It does no I/O, so that the
-//! simulator and the black-box suite share it.
+//! A consumer of the event feed that behaves as the `feed` checker expects. It does no I/O, so that
+//! both the simulator and the black-box suite can use it.
 
 use serde_json::Value;
 

@@ -166,7 +166,8 @@ impl StreamIndex {
         number as usize
     }
 
-    /// Returns the stream's number, if it has one.
+    /// Returns the number of the stream of `device` in `conv`, or `None` if that pair has no
+    /// number.
     pub(crate) fn find(&self, conv: ConversationRef, device: DeviceRef) -> Option<usize> {
         self.numbers.get(&(conv.0, device.0)).map(|number| *number as usize)
     }

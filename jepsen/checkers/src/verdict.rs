@@ -18,7 +18,7 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// Creates a violation that is shown by `ops`.
+    /// Creates a violation. `ops` are the indexes of the ops that are the evidence for it.
     pub fn new(description: impl Into<String>, ops: impl IntoIterator<Item = u64>) -> Violation {
         Violation {
             description: description.into(),

@@ -38,7 +38,7 @@
 pub struct BugInfo {
     /// The bug.
     pub bug: Bug,
-    /// Its name in [`ENV_VAR`](crate::ENV_VAR), ledgers and reports.
+    /// The bug's name in [`ENV_VAR`](crate::ENV_VAR), ledgers and reports.
     pub name: &'static str,
     /// The crate that contains it.
     pub crate_name: &'static str,

@@ -141,14 +141,17 @@ pub(super) async fn quiesce(
         {
             return unsent.into_iter().flatten().collect();
         }
-        // A log has grown, so a client changed keys just before it disconnected. Reconnect the
-        // clients and try again.
+        // A conversation has gained a message, which means that a client changed keys just before
+        // it disconnected. Reconnect the clients and try again.
         native_clients.iter().for_each(|native| native.connect(native.actor()));
     }
 }
 
-/// Converts a message read from a replica into a history entry. If its ciphertext differs from the
-/// one first read from any replica, the entry gets a different hash, so that the replicas disagree.
+/// Converts a message read from a replica into a history entry.
+///
+/// The ciphertext of an encrypted message is compared with the first copy that was read from any
+/// replica. If the two differ, the entry gets a different hash, so that the history shows that the
+/// replicas disagree.
 pub(super) fn replica_entry(shared: &SharedState, chat: usize, message: &Message) -> MessageEntry {
     let entry = shared.history_entry(message);
     if !shared.population.chats[chat].encrypted {
@@ -209,8 +212,9 @@ pub(super) fn record_key_epochs(shared: &SharedState) {
             );
             continue;
         }
-        // The client sent the handshake on its own, at an unknown time after encryption was
-        // requested.
+        // The client library sent this handshake by itself, so its send is not in the history yet.
+        // Record it now. The exact time is unknown, so use the time at which encryption was
+        // requested, and record the outcome as unknown.
         let device = entry.from;
         let hash = entry.hash;
         let process = shared.recorder.new_process();

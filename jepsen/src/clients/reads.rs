@@ -179,8 +179,9 @@ async fn read_page(
         }
         RestResult::Failure(code) => {
             let code = shared.recorder.error_code(&code);
-            // A replica that lags behind may refuse a non-linearizable read by a member who has
-            // already rejoined. Such a refusal is recorded as indeterminate, not as a failure.
+            // A member may have left and rejoined. A lagging replica that has not seen the rejoin
+            // yet may then refuse that member's non-linearizable read. Record such a refusal as
+            // indeterminate, not as a failure.
             let may_lag = is_churning && level != ReadLevel::Linearizable;
             let kind = if may_lag { OpKind::Info } else { OpKind::Fail };
             (kind, value(Vec::new(), None, Some(code)), may_lag)

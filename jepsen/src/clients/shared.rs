@@ -206,7 +206,7 @@ impl SharedState {
             | EncryptionStatus::Decrypted
             | EncryptionStatus::Relation
             | EncryptionStatus::Handshake => payload_hash(&message.message_id, text),
-            // These reasons for an unreadable message must never occur. Give such a message a hash
+            // A message must never be unreadable for one of these reasons. If it is, give it a hash
             // that matches no send, so that the checker reports it.
             EncryptionStatus::Unreadable(
                 reason @ (UnreadableReason::AuthenticationFailed

@@ -60,8 +60,8 @@ impl Cluster {
             && self.rebalance_idle()?)
     }
 
-    /// Kills a node, wipes its data and starts it as a new node, with the token that the admin
-    /// command `args` returns. Does not wait for the join.
+    /// Kills a node, wipes its data and starts it as a new node. The join token comes from running
+    /// the admin command `args`. Does not wait for the join to finish.
     pub(crate) fn wipe_and_rejoin(&mut self, node: u8, args: &[&str]) -> Result<(), HarnessError> {
         self.kill(node)?;
         let token = self.create_token(args)?;

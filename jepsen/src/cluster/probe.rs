@@ -221,13 +221,14 @@ fn claimed_leaders(
     leaders
 }
 
-/// Returns the leaders and terms that more than half of a group's replicas report.
+/// Returns, for each group, the leader and term that more than half of the group's replicas report.
 ///
-/// A node that does not hold a group reports the group as remote, together with a list of the
-/// group's replicas. If no node reports a group as remote, the group has a replica on all `nodes`.
+/// The replicas of a group are known from the nodes that do not hold it. Such a node reports the
+/// group as remote, and lists the group's replicas. If no node reports a group as remote, the group
+/// has a replica on all `nodes`.
 ///
-/// A node may have been removed from a group without knowing it. So if another node's list of the
-/// group's replicas does not include a node, that node's report about the group is ignored.
+/// A node may have been removed from a group without knowing it. So node A's report about a group
+/// is ignored if some node B lists the group's replicas without A.
 fn majority_leaders(
     statuses: &[NodeStatus],
     nodes: usize,

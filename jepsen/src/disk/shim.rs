@@ -27,8 +27,7 @@ pub struct ShimSettings {
     pub wall_offset_ns: i64,
     /// Offset alternately added to and subtracted from the wall clock, in nanoseconds.
     pub wall_strobe_ns: i64,
-    /// How long `wall_strobe_ns` is added to the wall clock before it is subtracted instead, and
-    /// vice versa, in nanoseconds.
+    /// The time between two changes of the sign of `wall_strobe_ns`, in nanoseconds.
     pub strobe_period_ns: i64,
     /// Drift of the wall clock, in parts per million. Positive is fast.
     pub wall_drift_ppm: i64,

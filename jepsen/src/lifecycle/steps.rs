@@ -46,9 +46,9 @@ impl<T: FnMut(StepResult)> StepRunner<'_, T> {
 
     /// Waits for the baseline period, then runs and measures `action`.
     ///
-    /// With partitions, a node that is not `involved` is isolated first, which is measured as a
-    /// step of its own. It is reconnected [`PARTITION_OVERLAP`] after the action starts, whether or
-    /// not the action has finished.
+    /// If the run uses network partitions, it first isolates one node that is not in `involved`,
+    /// and measures the isolation as a separate step. That node is reconnected
+    /// [`PARTITION_OVERLAP`] after the action starts, whether or not the action has finished.
     fn measure(
         &mut self,
         cluster: &mut LocalCluster,
@@ -161,9 +161,9 @@ pub(super) fn run(
         cluster.wait_for_rebalance()
     })?;
     replace(cluster, &mut runner, 3, StepKind::Change)?;
-    // With partitions, decommission the node at the end of the test instead of here.
-    // Decommissioning leaves four nodes, which would lose their quorum in a later step if one is
-    // isolated while another is down.
+    // In a run with partitions, the node is decommissioned at the end of the test instead of here.
+    // Decommissioning leaves four nodes. They would lose their quorum in a later step, if one were
+    // isolated while another was down.
     if !args.partitions {
         decommission(cluster, &mut runner)?;
     }

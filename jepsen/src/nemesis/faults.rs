@@ -62,7 +62,7 @@ impl Target {
         }
     }
 
-    /// Returns the spec of a fault called `name` that takes these nodes down.
+    /// Returns the spec of a fault called `name` that takes down the nodes selected by `self`.
     fn spec(self, name: &'static str) -> FaultSpec {
         FaultSpec { name, impact: self.impact(), targets_leader: self == Self::Leader }
     }

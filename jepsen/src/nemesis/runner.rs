@@ -49,7 +49,7 @@ pub struct NemesisEvent {
     pub detail: String,
 }
 
-/// How often each fault reached each phase.
+/// Counts how many times each fault reached each phase.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NemesisSummary {
     /// The counts by fault name and phase.

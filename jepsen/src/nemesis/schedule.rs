@@ -77,8 +77,8 @@ pub struct ScheduleOptions {
 pub struct Victims {
     /// The node numbers.
     pub nodes: Vec<u8>,
-    /// Whether the runner substitutes the node that leads the most groups for the first entry of
-    /// `nodes`.
+    /// If true, the runner replaces the first entry of `nodes` with the node that leads the most
+    /// groups.
     pub targets_leader: bool,
 }
 
@@ -93,7 +93,7 @@ pub enum ScheduleAction {
         fault: usize,
         /// The nodes that it may target.
         victims: Victims,
-        /// The seed for its own random choices.
+        /// The seed for the random choices that the fault makes.
         seed: u64,
     },
     /// Heals a fault.
@@ -158,8 +158,8 @@ struct ScheduleBuilder<'a> {
     specs: &'a [FaultSpec],
     options: &'a ScheduleOptions,
     mode: ScheduleMode,
-    /// The number of the current period. The count does not start at 0 in each run, but continues
-    /// from the run with the previous seed.
+    /// The number of the current period. The numbering does not start at 0 in each run. It
+    /// continues where a run with the preceding seed would have ended.
     period_number: u64,
     steps: Vec<(Duration, ScheduleAction)>,
 }

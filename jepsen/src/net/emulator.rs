@@ -188,7 +188,8 @@ struct FrameForwarder {
     number: u64,
     /// The highest frame number delivered, per source TAP.
     newest: [u64; 2],
-    /// The latest due time assigned, per source TAP.
+    /// For each source TAP, the latest time at which any of its frames is scheduled for delivery.
+    /// Unless the profile allows reordering, a new frame is never scheduled before this time.
     latest_due: [u64; 2],
 }
 

@@ -118,7 +118,7 @@ impl Servers {
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        // Either call fails only if the process has already ended.
+        // Errors are ignored. `kill_process` and `wait` fail only if the process has already ended.
         for pid in self.processes().iter().filter_map(|it| Pid::from_raw(it.pid)) {
             let _ = kill_process(pid, Signal::KILL);
         }

@@ -211,8 +211,8 @@ impl<S: System> Run<'_, S> {
     /// Lets each client send its next message as soon as the previous one is acknowledged. At the
     /// end, each client reads back its newest page of history. No reader is connected.
     ///
-    /// Before every `burst` messages, a client switches to its conversation with
-    /// `recipient(client, turn)`, if that returns a user.
+    /// A client sends in turns of `burst` messages. Before each turn, it calls `recipient(client,
+    /// turn)`. If that returns a user, the client switches to its conversation with that user.
     async fn send_bursts(
         &self,
         opened: &mut [(Conversation, S::Sender)],

@@ -97,8 +97,9 @@ struct LoadState {
     acked: Vec<(Duration, Instant)>,
     /// The number of acknowledgements that the test is waiting for.
     target: usize,
-    /// For each message that is in flight or is next to be sent: the time at which it is due, and
-    /// the number of its pair of sender and receiver.
+    /// One pair of values for each message that is in flight or is next to be sent. The first value
+    /// is the time at which the message is due. The second identifies its sender and receiver by
+    /// their pair number.
     pending: BTreeSet<(Instant, usize)>,
     failed: Vec<FailedSend>,
 }
@@ -165,7 +166,7 @@ impl BackgroundLoad {
     }
 
     /// Returns the latency and the due time of each acknowledged message that was due in
-    /// `from..to`. A latency counts from the due time.
+    /// `from..to`. A message's latency is measured from the time at which it was due to be sent.
     pub fn latencies(&self, from: Instant, to: Instant) -> Vec<(Duration, Instant)> {
         let state = self.state.lock();
         state.acked.iter().copied().filter(|(_, due)| (from..to).contains(due)).collect()

@@ -6,7 +6,8 @@ use serde_json::Value;
 use tests::{Cluster, RestClient, cluster_test, holds_after};
 
 const REQUEST: &str = "GET /v1/conversations";
-/// Invariant D20 of `docs/design/invariants.md`.
+/// Every node must reject a revoked API key within this time (invariant D20 of
+/// `docs/design/invariants.md`).
 const REVOCATION_DELAY: Duration = Duration::from_secs(5);
 
 async fn problem_code(client: &RestClient, request: &str) -> Value {

@@ -336,7 +336,8 @@ async fn oversized_over_quota_and_mistyped_uploads_are_refused() {
     let over_quota = anna.try_upload("image/png", &fake_png(150_000)).await;
     assert_eq!(status_and_code(&over_quota), refusal(422, "quota_exceeded"));
     assert_eq!(expect_problem(&over_quota)["expected"], json!(500_000));
-    // A refused upload counts against neither this user's quota nor any other.
+    // The refused upload has used up neither Anna's quota nor anyone else's, so both users can
+    // still upload.
     anna.upload("image/png", &fake_png(100_000)).await;
     ben.upload("image/png", &fake_png(100_000)).await;
     assert_eq!(get(&anna, &second, &[]).await.status, 200);
@@ -464,7 +465,7 @@ const CHUNK_TYPE: (&str, &str) = ("Content-Type", "application/offset+octet-stre
 /// Creates a resumable (tus) upload and returns its URL.
 async fn create_upload(client: &ExternalClient, length: usize, body: &[u8]) -> String {
     let length = length.to_string();
-    // filetype image/png, filename cat.png
+    // The values are in base64: the file name is cat.png, and the file type is image/png.
     let metadata = ("Upload-Metadata", "filename Y2F0LnBuZw==,filetype aW1hZ2UvcG5n");
     let headers = [TUS, ("Upload-Length", &length), metadata, CHUNK_TYPE];
     let response = client.request_raw("POST", "/v1/uploads", &headers, body).await;

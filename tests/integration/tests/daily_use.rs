@@ -298,8 +298,9 @@ async fn deleted_history_is_gone_from_every_read_and_nobody_else_notices() {
                 break;
             }
         }
-        // Simulate a late retry of an earlier request to delete the history. It must not hide
-        // messages that are newer than that request.
+        // Simulate a late retry of an earlier request to delete the history up to seq 1.
+        // `clearedUpTo` must stay at 2: it must neither move back to 1, nor advance to 3 and hide
+        // the new message.
         team.ben.ok(&format!("DELETE {}/history?upTo=1", path(kind)), json!({})).await;
         assert_eq!(team.entry(kind).await["clearedUpTo"], 2);
         team.ben.ok(&format!("PUT {}/read", path(kind)), json!({ "sequence": 3 })).await;

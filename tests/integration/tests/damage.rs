@@ -296,8 +296,8 @@ fn node_that_missed_a_few_messages_writes_little_whatever_is_stored() {
             files.take_traffic();
             cluster.start_all().await;
             assert_history(&cluster, &ann, 3, "dee", stored + 2).await;
-            // For comparison, ten times `MESSAGES` messages take 700 KB. The node must write much
-            // less than that.
+            // The node must write much less than it stores. For comparison, the messages of the
+            // larger run (`10 * MESSAGES`) take 700 KB.
             let traffic = files.take_traffic();
             assert!(traffic.written_bytes < 150 << 10, "{traffic:?} with {} stored", files.used());
             assert_repaired(&cluster).await;

@@ -189,8 +189,8 @@ async fn consumer_and_webhook_miss_nothing_across_a_leader_kill_and_a_split() {
     assert_eq!(data(&events, "member.added", "userId"), ["ann", "bob"]);
     assert_eq!(data(&events, "user.created", "userId").len(), 3);
 
-    // The endpoint comes back up. A retried batch must keep its id, and the other webhook, whose
-    // address is dead, must not affect this one.
+    // The endpoint comes back up. A batch that is retried must keep its id. The second webhook has
+    // a dead address, which must not affect delivery to `webhook`.
     switch_reply(&mut endpoint, MockReply::Status(500));
     assert_retry_keeps_its_id(&mut endpoint).await;
     switch_reply(&mut endpoint, MockReply::Status(204));

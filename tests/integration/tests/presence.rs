@@ -107,7 +107,7 @@ async fn stopping_a_node_takes_only_its_own_users_offline() {
             anna_chat.next_presence().await.into_iter().filter(|update| update["online"] == true),
         );
     }
-    // Stopping node 3 also gives new leaders to the shards that it led.
+    // Stopping node 3 also makes the shards that it led elect new leaders.
     cluster.stop_node(3).await;
     let (is_online, _) = expect_presence(&mut anna_chat, "los-cara").await;
     assert!(!is_online, "only cara goes offline");

@@ -16,12 +16,13 @@ const REPLICAS: [u64; 3] = [3, 4, 5];
 /// Enough for an effect to reach another shard or node.
 const PROPAGATION: Duration = Duration::from_secs(2);
 
-/// Starts a cluster in which the [`GATEWAYS`] first held shards and then gave all of them up. Any
-/// data that they had kept from those shards would be stale.
+/// Starts a cluster in which the [`GATEWAYS`] hold no shard, but did hold shards earlier. If they
+/// wrongly kept any data from those shards, that data would be stale.
 async fn start_with_gateways() -> Cluster {
     let mut cluster = Cluster::start().await;
     let operator = cluster.operator().await.via(cluster.plain_address(REPLICAS[0])).retrying();
-    // A node checks an operator's token against its own copy of the cluster config.
+    // Sets the state of both gateways. The requests go through one of the `REPLICAS`, which checks
+    // the operator's token against its own copy of the cluster config.
     let set_state = async |state: &str| {
         for node in GATEWAYS {
             let request = format!("POST /v1/cluster/nodes/{node}/state");

@@ -8,7 +8,8 @@ use tests::{Cluster, advance, cluster_test, payload_items, with_timeout};
 
 use crate::status::assert_becomes;
 
-/// A pause after which a new connection gets only the status updates that the client missed.
+/// How long a test waits before it reconnects, so that the new connection gets only the status
+/// updates that the client missed.
 ///
 /// Without the pause, a node that does not hold the shard may also repeat the status updates of the
 /// last second or two (decision 0069).

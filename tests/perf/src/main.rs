@@ -39,7 +39,8 @@ const CHANNEL_CONNECTED: u32 = 10_000;
 
 /// Measure a local three-node cluster, and write the results to `docs/performance.md`.
 ///
-/// The page is changed only by a run of all default workloads, and by `people`, `fill` and a whole `soak`.
+/// Only these runs update that page: a run of all default workloads, a run of `people` or `fill`,
+/// and a full-length run of `soak`.
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask perf")]
 struct PerfOptions {
@@ -201,7 +202,10 @@ fn target_dir() -> PathBuf {
 }
 
 /// Returns the workloads to run on the shared cluster: those in `named` that do not need their own
-/// cluster, plus `Many` if one of them needs the top rate.
+/// cluster. An empty `named` selects all such workloads.
+///
+/// `Search` and `Curve` need the top rate, which `Many` measures. So naming either of them also
+/// selects `Many`.
 fn select(named: &[Workload]) -> Vec<Workload> {
     let needs_top_rate = named.contains(&Workload::Search) || named.contains(&Workload::Curve);
     let is_selected = |workload: &Workload| match workload {

@@ -93,8 +93,8 @@ impl Results {
         text
     }
 
-    /// Formats the cost of a message by stage, for the closed-loop workloads that differ only in
-    /// their number of clients.
+    /// Formats a table that breaks down the cost of a message by stage. The table compares the
+    /// closed-loop workloads, which differ only in their number of clients.
     fn stages(&self) -> String {
         let selected = self.rows.iter().filter(|(workload, ..)| *workload <= Workload::Many);
         let (titles, runs): (Vec<&str>, Vec<&Measurement>) =

@@ -22,7 +22,8 @@ pub(super) use self::users::Users;
 use super::cluster::{Cluster, NODES};
 use super::{FILL_ROUND, PerfOptions, Result, update_page, workspace_root};
 
-/// The length of a whole run, whose results go into the docs.
+/// The length of a full soak run, in minutes. Only the results of a run that is at least this long
+/// go into the docs.
 pub(super) const MINUTES: u32 = 60;
 const CONFIG: &str = "[storage]\nerase_within_seconds = 480\n\
                       [backup]\nevery_seconds = 240\nkeep = 2\n\
@@ -34,7 +35,8 @@ const PRELOAD_MESSAGES: f64 = 400_000.0;
 const PRELOAD_SETTINGS: &str = "settings set message_retention=10 event_retention=10";
 const PRELOAD_ROUND_SECONDS: u32 = 20;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
-/// A fault starts every three minutes, and lasts for two samples.
+/// The number of samples from the start of one fault to the start of the next, which makes three
+/// minutes. Each fault lasts for `FAULT_SAMPLES` samples.
 const SAMPLES_PER_FAULT: u32 = 18;
 const FAULT_SAMPLES: u32 = 2;
 /// The faults that are injected in turn. Each comes with the node that it affects, counted from 0.

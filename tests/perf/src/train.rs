@@ -59,7 +59,8 @@ pub(super) fn run(binary: &Path, options: &PerfOptions) -> Result<()> {
     json_users::run(&plain, &key, JSON_CLIENTS[1], round)?;
     cluster.bench_output(&format!("{} {timing}", BENCHMARKS[2]))?;
     cluster.run("backup now")?;
-    // The benchmarks overload the cluster, so some failures are expected.
+    // The benchmarks overload the cluster, so some failures are expected. Require only that each
+    // kind of activity has succeeded at least once.
     let is_broad = users.have_done_everything();
     println!("{}", users.stop().0);
     if !is_broad {

@@ -125,7 +125,7 @@ pub(crate) struct DeviceContext<'a> {
 /// Settings with which a scripted scenario overrides a device's usual behaviour.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Overrides {
-    /// The only node that the device connects to.
+    /// If set, the device connects only to this node.
     pub(crate) node: Option<usize>,
     /// The device sends no confirmations.
     pub(crate) withholds_confirmations: bool,
@@ -653,7 +653,7 @@ impl Device {
         self.lanes[0].last_seq
     }
 
-    /// How many of its messages are not acknowledged.
+    /// Returns how many of this device's messages are not acknowledged yet.
     pub(crate) fn unacknowledged(&self) -> usize {
         self.lanes.iter().map(|lane| lane.unacked.len()).sum()
     }

@@ -79,13 +79,14 @@ pub(crate) enum Fault {
 /// Which shard moves, and where. The numbers seed the choice of the shard and the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShardMove {
-    /// One to three replicas of any shard move.
+    /// One to three replicas of a randomly chosen shard move to other nodes. The number is the seed
+    /// for the random choices.
     Away(u64),
     /// The shard that was most recently asked to move returns to its previous nodes. If that move
     /// is still in progress, it is redirected.
     Back,
-    /// One of the two shards that result from the latest split moves, as soon as no split is in
-    /// progress.
+    /// Moves one of the two shards that result from the latest split. The move waits until no split
+    /// is in progress.
     AfterSplit(u64),
 }
 
@@ -327,8 +328,8 @@ pub(crate) fn draw_damaged_majority_crash(
     ]
 }
 
-/// Draws a scenario in which a leader is replaced without noticing, in half of the runs that may
-/// lose their quorum.
+/// Draws the faults of a scenario in which a leader is replaced and does not notice it. Only runs
+/// that may lose their quorum get this scenario, with a probability of one half.
 ///
 /// One node takes over the leadership of all groups. Then its Raft lane stalls, while its peers
 /// still seem alive to it.
@@ -348,8 +349,10 @@ pub(crate) fn draw_deposed_leader(settings: &Settings, rng: &mut SeededRng) -> V
     ]
 }
 
-/// Draws a blocked port or a hung disk for a quarter of the runs with faults, provided that the
-/// run's fault mode allows one more fault.
+/// Randomly chooses one more fault for a run: a blocked port or a hung disk.
+///
+/// This happens in a quarter of the runs that have faults, and only if the run's fault mode allows
+/// the additional fault.
 pub(crate) fn draw_partial_failure(
     settings: &Settings,
     planned: &[ScheduledFault],
@@ -370,7 +373,11 @@ pub(crate) fn draw_partial_failure(
 
 const TABLE_FAULTS_MAX: u64 = 4;
 
-/// Draws damage to the tables, for most of the runs that have faults and use the shipped engine.
+/// Randomly chooses faults that damage the nodes' tables.
+///
+/// Returns none if the run has no faults, keeps its tables in memory instead of in the production
+/// table engine, or has too few nodes to tolerate a faulty one. Of the other runs, 80% get such
+/// faults.
 ///
 /// A row is safe only while some replica has a good copy, and damage can stay unnoticed for the
 /// whole run. Therefore the nodes with damaged tables and the nodes with a damaged journal must

@@ -35,8 +35,9 @@ pub(crate) struct RunLog {
     /// For each message id, the original body and the number of salts that nodes had drawn before
     /// the message was first sent.
     ///
-    /// A message may be delivered edited or erased, so the original body is needed to identify it.
-    /// An erased message keeps only a salted digest, and its salt must be one of those drawn later.
+    /// A message may already be edited or erased when it is delivered, so the original body is
+    /// needed to identify it. Of an erased message, only a salted digest is left. Its salt was
+    /// drawn after the message was first sent, so the number tells which salts can be ruled out.
     bodies: BTreeMap<String, (Body, usize)>,
     /// For each message id, the message's position in its device's send order. Recorded only for
     /// messages whose order number may differ from that position.

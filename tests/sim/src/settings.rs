@@ -35,8 +35,8 @@ pub(crate) enum FaultMode {
     Unrestricted,
 }
 
-/// Specifies one run. If all fields but `seed` have their default values, the run includes all the
-/// faults and devices that are drawn from the seed.
+/// Specifies one run. `seed` determines the run's faults and devices, and the other fields can only
+/// reduce them. With their default values, nothing is left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The seed from which all settings and faults are drawn.
@@ -102,11 +102,13 @@ pub(crate) struct Settings {
     pub(crate) has_channel: bool,
     /// How long replicas keep events for the remote event stream; `None` for the default.
     pub(crate) remote_events_retention: Option<Duration>,
-    /// The limits that decide when the entry of an idle conversation in a user's list becomes
-    /// dormant; `None` for the defaults. Set in runs in which simulated clients follow the
-    /// conversation lists.
+    /// The limits that decide when an idle conversation's entry in a user's list becomes dormant,
+    /// that is, served from a stored summary. `None` selects the defaults.
+    ///
+    /// This is set if the run has simulated clients that follow the conversation lists.
     pub(crate) inbox: Option<DormancyLimits>,
-    /// The settings of the shipped table engine; `None` for tables in memory.
+    /// The settings of the table engine that production nodes use. `None` if the run keeps its
+    /// tables in memory instead.
     pub(crate) engine: Option<EngineSettings>,
     /// Whether the first node creates the cluster and the others join it. Otherwise each node's
     /// config file lists all nodes.
@@ -137,10 +139,11 @@ fn draw_inbox(seed: u64) -> DormancyLimits {
 }
 
 /// Returns the episodes for a seed that runs with partial replication, or `None` for any other
-/// seed. Partial replication is used by 3 in 13 seeds.
+/// seed.
 ///
-/// The remainders modulo 13 were chosen to exclude the early seeds that reveal most planted bugs,
-/// so that those seeds keep their settings.
+/// Three of every 13 seeds use partial replication, selected by the seed's remainder modulo 13.
+/// Most planted bugs are revealed by a few early seeds. The remainders were chosen to avoid those
+/// seeds, so that their settings stay the same.
 fn partial_replication_episodes(seed: u64) -> Option<&'static [Episode]> {
     match seed % 13 {
         3 => Some(&[
@@ -264,8 +267,9 @@ impl Settings {
 
     fn adapt_to_faults(&mut self) {
         if self.faults.iter().any(|planned| matches!(planned.fault, Fault::StallRaftLane(_))) {
-            // Read often. A node with a stalled Raft lane may serve stale reads, but a device can
-            // observe one only until it gives up on that node.
+            // Make the devices read often. A node with a stalled Raft lane may serve stale reads. A
+            // device soon gives up on such a node, so it has little time in which to observe a
+            // stale read.
             self.read_interval = 10;
         }
     }
@@ -376,7 +380,7 @@ impl Settings {
         let address = |node: usize, port: usize| format!("127.0.0.1:{}", 2000 + node * 10 + port);
         let mut file = format!(
             "node = {}\ndata = \".\"\n[listen]\nclient = \"{}\"\npeer = \"{}\"\noperations = \"{}\"\n[tls]\n",
-            // The cluster assigns the id of a node that joins.
+            // A node that joins gets its id from the cluster, so its config file has 0.
             if self.forms_by_joins { 0 } else { index + 1 },
             address(index, 0),
             address(index, 1),

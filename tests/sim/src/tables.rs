@@ -33,7 +33,7 @@ pub(crate) struct EngineSettings {
 }
 
 impl EngineSettings {
-    /// Draws settings for a run whose messages have up to `text_bytes`.
+    /// Draws random settings for a run whose message texts are up to `text_bytes` long.
     pub(crate) fn draw(rng: &mut SeededRng, text_bytes: u64) -> Self {
         // Let a file hold several messages. With one file per message, a run would spend its time
         // writing manifests.
@@ -67,7 +67,8 @@ impl EngineSettings {
 pub(crate) enum TableDamage {
     /// A bit flips anywhere in a file of rows.
     BitFlip,
-    /// A bit flips near the end of such a file, where its filter, index and root are.
+    /// A bit flips near the end of a file of rows, where the file's filter, index and root are
+    /// stored.
     IndexBitFlip,
     /// A bit flips in a copy of the manifest.
     ManifestBitFlip,

@@ -49,7 +49,8 @@ use monitor::InvariantMonitor;
 
 /// The time allowed for the cluster to form, and again for all devices to sign in.
 const STARTUP_TIMEOUT: Time = 60 * SECOND;
-/// The time allowed for draining after healing: several elections with the slowest settings.
+/// The time allowed for the cluster to drain after all faults are healed. It is long enough for
+/// several elections with the slowest settings.
 const DRAIN_TIMEOUT: Time = 90 * SECOND;
 /// How long the workload continues after all faults are healed.
 const WORKLOAD_AFTER_HEAL: Time = 3 * SECOND;
@@ -481,7 +482,8 @@ impl World {
             }
             Event::Device { device, event: payload } => {
                 let mut devices = std::mem::take(&mut self.devices);
-                // There are no devices during episodes.
+                // The device may be gone, because all devices are removed before the episodes (the
+                // scripts at the end of a run) are played.
                 if let Some(device) = devices.get_mut(device) {
                     device.handle_event(payload, &mut self.device_context());
                 }

@@ -11,10 +11,10 @@ const TOOL_DIRS: [&str; 2] = ["jepsen/", "xtask/"];
 /// The files that may call `serde_json`'s parser. `chat` needs its own file because it is in a
 /// layer below `proto`, and so cannot use `proto`'s parser.
 const PARSERS: [&str; 2] = ["proto/src/json.rs", "chat/src/custom.rs"];
-/// The items of `serde_json` that parse.
+/// The functions and types of `serde_json` that parse JSON.
 const ENTRY_POINTS: [&str; 6] =
     ["from_slice", "from_str", "from_value", "from_reader", "Deserializer", "value::RawValue"];
-/// Other ways to deserialize a `Value`.
+/// Code patterns that deserialize a `Value` without calling one of the `ENTRY_POINTS` directly.
 const INDIRECT: [&str; 5] =
     [" Value::deserialize", "::<Value>()", "decode::<Value>", ": Json<", "ApiJson<Value>"];
 

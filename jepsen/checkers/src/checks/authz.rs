@@ -108,8 +108,9 @@ impl AuthzState<'_> {
         });
     }
 
-    /// If message `seq` definitely precedes the user's first join and must be hidden from them,
-    /// returns the op that added the user.
+    /// Returns the op that added `user` to the conversation, if message `seq` must be hidden from
+    /// that user. It must be hidden if the conversation hides its history from new members, and the
+    /// message definitely precedes the user's first join.
     fn join_after(&self, conv: ConversationRef, user: UserRef, seq: u64) -> Option<u32> {
         let membership = self.memberships.get(conv);
         let first = membership.initial_members.as_ref()?;

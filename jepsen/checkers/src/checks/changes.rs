@@ -53,7 +53,7 @@ impl Checker for ChangesChecker {
 struct ChangeRequests {
     /// Number of requests that did not definitely fail.
     not_failed: u32,
-    /// Index of the last op of these requests.
+    /// The index in the history of the last op that belongs to any of these requests.
     op: u64,
 }
 

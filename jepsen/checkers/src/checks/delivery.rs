@@ -290,8 +290,8 @@ impl<'h> DeliveryState<'h> {
         }
     }
 
-    /// Checks that a device that caught up at the end of the run missed no messages in the
-    /// conversations from which it received nothing at all.
+    /// Checks the conversations from which a device received nothing at all. If the device caught
+    /// up at the end of the run, it must not have missed any message in them.
     fn check_empty_streams(&mut self) {
         let mut devices = IntMap::<u32, Vec<(DeviceRef, u64)>>::default();
         for (device, op) in &self.caught_up {

@@ -191,7 +191,8 @@ fn locate_commits(
         {
             continue;
         }
-        // A commit that is in the log took effect, whatever response its device got.
+        // If a commit is in the log, it took effect, even if its device got no definite response.
+        // So index the log by hash, to look the commit up there.
         let stored = seqs_by_hash.entry(conv.0).or_insert_with(|| {
             indexed
                 .logs

@@ -110,8 +110,8 @@ fn check_retry_response(
 /// Records the seq and the op index at which each message was first observed. It also records where
 /// each order number of each device was first observed.
 struct FirstOccurrences {
-    /// The first `(seq, op index)` of each message, indexed by its send attempt. The seq is 0 until
-    /// the message is observed.
+    /// For each message, the `(seq, op index)` at which it was first observed. The vector is
+    /// indexed by the message's send attempt. The seq is 0 until the message is observed.
     messages: Vec<(u64, u32)>,
     orders: IntMap<(u32, u32, u64), (u64, u32)>,
 }

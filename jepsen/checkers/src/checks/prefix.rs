@@ -61,8 +61,8 @@ impl Checker for PrefixChecker {
     }
 }
 
-/// Returns the `(conversation, user)` pairs of users who were added after creation and may not see
-/// the first messages.
+/// Returns a `(conversation, user)` pair for each user who was added after the conversation was
+/// created. Such a user might not be able to see its first messages.
 fn late_joiners(history: &History) -> crate::int_map::IntSet<(u32, u32)> {
     let mut late = crate::int_map::IntSet::default();
     for op in &history.ops {

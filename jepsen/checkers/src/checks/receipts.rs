@@ -75,7 +75,8 @@ struct ReceiptState<'h> {
     logs: &'h ObservedLogs,
     /// For each user, the time at which their newest device first connected.
     newest_device_at: IntMap<u32, u64>,
-    /// Confirmations acknowledged before this time must have reached the senders by the end.
+    /// The senders must have been notified, by the end of the run, of every confirmation that was
+    /// acknowledged before this time.
     stable_before: u64,
     /// For each user, `(device, open connections, time of the last change)`.
     connections: IntMap<u32, Vec<(DeviceRef, u32, u64)>>,
@@ -318,8 +319,9 @@ impl ReceiptState<'_> {
             Violation::new(description, [u64::from(ack_op), op.index])
                 .in_conversation(conv, [delivered, read])
         });
-        // A user who joins or rejoins counts as having all earlier messages, so their cursor may be
-        // ahead of what they confirmed. The next check therefore covers only permanent members.
+        // When a user joins or rejoins, all earlier messages count as received by them. Their
+        // cursor may thus be ahead of anything that they confirmed. For this reason, the next check
+        // covers only users who were members the whole time.
         let is_permanent =
             self.memberships.get(conv).is_permanent_member(self.history.names.user_of(device));
         if is_permanent && self.memberships.connected_before_creation(device.0, conv) {

@@ -52,9 +52,9 @@ fn check_write_order(findings: &mut Findings, logs: &ObservedLogs, attempts: &Se
                      their order numbers";
                 Violation::new(description, ops).in_conversation(conv, [seq, entry.seq])
             });
-            // Check for a gap only before a message that the device numbered itself. If a device
-            // sends a message without an order number, the cluster assigns one, but not every
-            // observation of the message includes that number.
+            // Look for a gap in the order numbers only if the device numbered this message itself.
+            // For a message that was sent without an order number, the cluster assigns one, but not
+            // every observation of the message includes that number.
             let is_numbered = || attempts.with_order(conv, entry.from, entry.order).is_some();
             if entry.order > order + 1
                 && is_numbered()
@@ -74,8 +74,9 @@ fn check_write_order(findings: &mut Findings, logs: &ObservedLogs, attempts: &Se
 /// Checks that unnumbered messages are stored in the order in which one connection sent them.
 fn check_unnumbered_order(findings: &mut Findings, history: &History, attempts: &SendAttempts) {
     let mut connections = IntMap::<u32, u32>::default();
-    // For each device and conversation, holds the connection of the latest send, the highest seq
-    // among that connection's sends, and the op index of the send with that seq.
+    // Maps each pair of a device and a conversation to `(connection, seq, op index)`. The
+    // connection is that of the latest send. The seq and the op index belong to the send that got
+    // the highest seq on that connection.
     let mut highest = IntMap::<(u32, u32), (u32, u64, u64)>::default();
     for op in &history.ops {
         match op.value {

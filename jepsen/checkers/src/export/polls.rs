@@ -12,7 +12,7 @@ use crate::indexes::{Memberships, ObservedLogs};
 use crate::int_map::IntMap;
 use std::ops::Range;
 
-/// One delivery as a poll, with `(seq, message number)` pairs.
+/// One delivery, expressed as a Kafka poll. `messages` holds `(seq, message number)` pairs.
 pub(super) struct Poll {
     pub(super) conv: ConversationRef,
     pub(super) consumer: u64,
@@ -24,7 +24,7 @@ pub(super) struct Consumers<'h> {
     history: &'h History,
     logs: ObservedLogs,
     memberships: Memberships,
-    /// Consumer and last seq, by conversation, device and connection.
+    /// The consumer number and the last seq of each (conversation, device, connection).
     positions: IntMap<(u32, u32, u32), (u64, u64)>,
     next_consumer: u64,
 }

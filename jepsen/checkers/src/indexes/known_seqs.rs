@@ -28,8 +28,9 @@ struct HighestSeq {
     seq: u64,
     /// Index of the op that observed `seq`.
     op: u32,
-    /// A seq that was observed exactly at `time`, and the index of the op that observed it. A query
-    /// at the same time is concurrent with that op, so only later queries see this seq.
+    /// A seq that was observed exactly at `time`, and the index of the op that observed it. It is
+    /// kept apart from `seq` because a query at the same time is concurrent with that op. Only
+    /// later queries may see it.
     pending: (u64, u32),
     time: u64,
 }

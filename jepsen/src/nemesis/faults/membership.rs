@@ -22,8 +22,8 @@ const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(in crate::nemesis) enum OperatorAction {
     /// Drains a node of all leadership. Healing undrains it.
     Drain,
-    /// Transfers to one node the leadership of every shard in which that node is a voter. The
-    /// cluster soon rebalances the leadership again.
+    /// Makes one node the leader of every shard in which it is a voter. The cluster soon rebalances
+    /// the leaderships again.
     Transfer,
     /// Starts decommissioning a node, which moves its voters to other nodes.
     ///

@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How the old node leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::nemesis) enum Departure {
-    /// Its disk is lost, and it is replaced with `synod node replace`.
+    /// The node's disk is lost, and the node is replaced with `synod node replace`.
     DiskLost,
     /// It is decommissioned, and a new node joins once it has been removed.
     Decommissioned,

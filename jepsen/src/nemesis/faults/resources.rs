@@ -16,7 +16,7 @@ const MEMORY_SPARE_BYTES: u64 = 1 << 20;
 const MEMORY_LIMIT_TRIES_MAX: u64 = 64;
 /// The number of additional files that the node may open.
 const FILES_SPARE: usize = 3;
-/// The number of connections opened to use up those files.
+/// The number of connections that are opened to use up the node's `FILES_SPARE` remaining files.
 const CONNECTIONS: usize = 24;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 

@@ -41,7 +41,8 @@ pub(in crate::nemesis) enum StormKind {
     Snapshot,
 }
 
-/// A storm. Most kinds run to completion within `install`.
+/// A fault that causes a burst of disruptions, such as restarts or reconnects. For most values of
+/// `StormKind`, the whole burst happens inside `install`.
 #[derive(Debug)]
 pub(in crate::nemesis) struct StormFault {
     name: &'static str,

@@ -40,7 +40,8 @@ pub(in crate::nemesis) enum TableDamageKind {
 pub(in crate::nemesis) struct TableDamageFault {
     name: &'static str,
     kind: TableDamageKind,
-    /// Each damaged node, and its count of damaged files before the fault.
+    /// The nodes that this fault has damaged. Each is paired with the value that its
+    /// `DAMAGED_FILES` counter had before the fault.
     victims: Vec<(u8, f64)>,
 }
 

@@ -43,10 +43,10 @@ fn parse_level(status: &Value) -> Result<u64, HarnessError> {
         .ok_or_else(|| HarnessError::new("the upgrade status has no feature level"))
 }
 
-/// Checks that the cluster's feature level equals the highest level that each node supports, and
-/// returns the level.
+/// Checks that the cluster's feature level is, for every node, the highest level that the node
+/// supports. Returns that level.
 ///
-/// If the new release has no new formats, this is the same level as before the upgrade.
+/// If the new release has no new formats, the level is the same as before the upgrade.
 fn check_level_is_highest(status: &Value) -> Result<u64, String> {
     let level = parse_level(status).map_err(|error| error.to_string())?;
     let nodes = status["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();

@@ -133,7 +133,7 @@ struct Connection {
 /// A top-level element of the stream.
 struct Element {
     name: String,
-    /// The text of a `body` element inside it.
+    /// The text of the `body` element that this element contains, if any.
     body: Option<String>,
 }
 

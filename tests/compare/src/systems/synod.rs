@@ -175,7 +175,7 @@ pub struct SynodSender {
     user: usize,
     token: String,
     socket: Socket,
-    /// The field that addresses the conversation, and its value.
+    /// The name and the value of the JSON field that says which conversation a message is for.
     to: (&'static str, String),
     sent: u64,
 }

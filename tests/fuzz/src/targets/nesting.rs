@@ -21,8 +21,14 @@ fn layers(recipe: &[u8]) -> impl Iterator<Item = u8> {
     repeat_n(round, (*rounds).into()).flatten().take(LAYERS_MAX)
 }
 
-/// Builds and parses deeply nested JSON. A layer is an array, an object, or an object whose key
-/// `serde_json` reserves and whose value is the inner JSON, quoted as a string.
+/// Builds deeply nested JSON and parses it.
+///
+/// Each layer of nesting is one of these:
+///
+/// - An array.
+/// - An ordinary object.
+/// - An object with a key that `serde_json` reserves. Its value is the inner JSON, quoted as a
+///   string.
 pub(super) fn json(recipe: &[u8]) {
     let mut text = "1".to_owned();
     let mut depth = 0;

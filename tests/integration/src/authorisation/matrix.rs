@@ -69,7 +69,8 @@ impl AuthzMatrix {
         }
     }
 
-    /// Records a failure unless `holds`. For checks other than a cell's verdict.
+    /// Records a failure unless `holds` is true. Use this for any check other than whether a call
+    /// was allowed or refused as expected.
     pub fn check_invariant(&self, holds: bool, describe: impl FnOnce() -> String) {
         if !holds {
             self.record_failure(describe());

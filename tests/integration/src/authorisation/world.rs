@@ -271,9 +271,9 @@ async fn create_encrypted_group(node: SocketAddr, owner: &ExternalClient) -> Con
     let id = ConversationId::group(&chat::GroupId::parse(NAME).expect("valid"));
     assert_eq!(device.send(to(), "keys", key_change_body(id, 0, 0, "owner")).await, Ok(1));
     owner.request_ok("DELETE", &format!("/v1/groups/{NAME}/members/az-ex"), None).await;
-    // A handshake (an MLS key change) must carry the number of a group change that includes the
-    // member's removal. This first attempt passes 0 and is refused. The refusal tells which change
-    // number to use.
+    // After a removal, a handshake (an MLS key change) must carry a change number that shows that
+    // its sender knows of the removal. This first attempt passes 0 and is refused. The refusal
+    // tells which change number to use.
     let result = device.send(to(), "more", key_change_body(id, EPOCH - 1, 0, "owner")).await;
     let change = result.expect_err("the handshake does not know of the removal").expected;
     assert_eq!(

@@ -84,8 +84,8 @@ impl Network {
         state.update_links();
     }
 
-    /// Disconnects a node at the end of a run. This transport stays disconnected, even after the
-    /// node has been started again.
+    /// Disconnects a node when it stops running. `transport` stays disconnected for good, even
+    /// after the node has been started again.
     pub(super) fn detach(&self, transport: &Transport) {
         transport.detached.cancel();
         let mut state = self.0.lock();

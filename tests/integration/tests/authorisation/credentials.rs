@@ -237,8 +237,8 @@ fn verdict(method: &str, response: &HttpResponse, expected: &Verdict) -> Verdict
     let problem = response.json();
     let code = problem["code"].as_str().unwrap_or("no code");
     // A retryable error counts as a failure, because it hides whether authentication passed. The
-    // exception is "a backup is already running", which is expected because two cells start a
-    // backup at the same time.
+    // exception is "a backup is already running". That error is expected, because two cells of the
+    // authorisation matrix start a backup at the same time.
     let is_second_backup = problem["detail"].to_string().contains("a backup is already running");
     let is_unavailable = problem["retryable"] == true && !is_second_backup;
     let is_broken =

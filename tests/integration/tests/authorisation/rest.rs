@@ -41,8 +41,9 @@ struct RestCase {
 /// The resources that the cases need in addition to the [`World`].
 struct RestFixtures {
     message_ids: [String; 2],
-    /// A group message of the owner that may be deleted. Its text is empty, so deleting it does not
-    /// change the fingerprint.
+    /// A message that the owner sent to the group, and that the cases may delete. Its text is
+    /// empty, so deleting it does not change `fingerprint`, the record of the group's members and
+    /// message texts that the tests compare.
     deletable_message: String,
     /// An asset that was sent to the group, and one that was never sent.
     assets: [String; 2],
@@ -647,7 +648,8 @@ fn encryption_cases() -> Vec<RestCase> {
     ]
 }
 
-/// Every signed-in user has a key backup of their own. The first case creates that backup.
+/// Returns the cases for the key backup routes. Every signed-in user has a key backup of their own,
+/// which the first case creates.
 fn key_backup_cases() -> Vec<RestCase> {
     const BACKUP: &str = "/v1/users/me/key-backup";
     const ENTRIES: &str = "/v1/users/me/key-backup/entries";

@@ -87,9 +87,9 @@ pub(crate) async fn initial_packet_flood(cluster: &Cluster) {
     let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
     let mut packets = Vec::new();
     for _ in 0..HANDSHAKES {
-        // Capture the first packet of a real client, which is the one that starts a handshake. The
-        // client's later packets abort the handshake, so they must not be captured. Use a new
-        // socket each time, so that it cannot receive such packets from the previous client.
+        // Capture the first packet of a real client, which starts a handshake. The client's later
+        // packets would abort that handshake, so they must not be captured. Each client therefore
+        // gets a new socket, which cannot receive the later packets of the previous client.
         let capture = bind_socket().await;
         let address = capture.local_addr().expect("bound");
         let mut packet = vec![0; 2048];
@@ -122,9 +122,9 @@ pub(crate) async fn initial_packet_flood(cluster: &Cluster) {
         }
         sent
     });
-    // Compare the totals over all addresses. The QUIC library counts bytes from any address towards
-    // a handshake's amplification limit. One address may therefore get more than three times what
-    // it sent, but the attacker as a whole does not.
+    // Compare the totals over all addresses. The QUIC library raises a handshake's amplification
+    // limit for the bytes that it receives from any address. So one address may get more than three
+    // times what it sent, but all of the attacker's addresses together may not.
     let sent: usize = join_all(flood).await.into_iter().sum();
     let received = received_total.load(Ordering::Relaxed);
     assert!(received <= AMPLIFICATION_MAX * sent, "received {received} bytes after sending {sent}");

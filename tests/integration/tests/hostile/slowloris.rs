@@ -146,7 +146,8 @@ pub(crate) async fn never_reads(cluster: &Cluster) {
         let stream = socket.connect(cluster.plain_address(1)).await.expect("the node listens");
         streams.push(upgrade_websocket(stream, "text", Some(&sink.token), "").await.0);
     }
-    // Every connection is due to receive all of these messages.
+    // Send large messages to the user `sink`. The node has to deliver all of them on each of the
+    // connections opened above.
     let mut chat = flood.open_chat().await;
     let text = "x".repeat(60 << 10);
     for n in 0..MESSAGES {

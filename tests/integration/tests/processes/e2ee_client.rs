@@ -368,7 +368,8 @@ async fn a_refused_check_does_not_claim_that_encryption_is_impossible() {
     assert_eq!(check(&user).await, Err(EncryptError::NoRecipients));
     assert_eq!(check(&group).await, Err(EncryptError::NotAllowed));
 
-    // The cluster now refuses every request, which says nothing about the user or the group.
+    // After the logout, the cluster refuses every request. Such a refusal says nothing about
+    // whether the user or the group exists, so both checks must report `Unreachable`.
     client.logout().await.expect("signed out");
     assert_eq!(check(&user).await, Err(EncryptError::Unreachable));
     assert_eq!(check(&group).await, Err(EncryptError::Unreachable));
@@ -787,8 +788,8 @@ async fn refused_or_cancelled_encryption_fails_what_waited_for_it_and_sending_go
     assert!(refusal(late).await.detail.contains(&reason.detail));
     anna_device.send_text(to.clone(), "two").await;
 
-    // The test drops this future without awaiting it, so the attempt ends only when
-    // `cancel_encryption` is called.
+    // Start an attempt to encrypt, and drop its future without awaiting it. The attempt then stays
+    // in effect until `cancel_encryption` is called.
     assert_eq!(client.encrypt(to.clone()).now_or_never(), None);
     for _ in 0..2 {
         assert!(refusal(submit_secret()).await.detail.contains("cancel_encryption"));

@@ -10,7 +10,8 @@ use super::webhooks::registration_after;
 
 /// A Google service account with a key generated for tests.
 const ACCOUNT_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/push/service-account.json");
-/// Time for a request to time out after 10 s, and for its first retry to be due.
+/// Long enough for a push request to time out, which takes 10 s, and for its first retry to become
+/// due.
 const RETRY_DELAY: Duration = Duration::from_secs(13);
 
 #[cluster_test]

@@ -20,14 +20,16 @@ const GROWTH_MAX: f64 = 1.1;
 /// An expired message leaves its deduplication row, so that a retry is still recognised as a
 /// duplicate. The row takes about 40 bytes on disk, or 50 uncompressed with its key.
 const REMAINDER_BYTES_MAX: f64 = 64.0;
-/// The title of each resource, and how many copies that resource holds of the rows that expired
-/// messages leave behind. The number determines how much the resource may grow.
+/// The title of each resource, and a number that determines how much the resource may grow.
 ///
-/// Memory and descriptors hold no copy. They belong to the process, so a restart would reset them.
-/// They are therefore judged on the node that is never restarted.
+/// An expired message leaves a small row behind. The number says how many copies of these rows the
+/// resource holds:
 ///
-/// Backups hold three copies. The leader of the metadata group keeps two backups. The node that led
-/// while that leader was paused keeps a third, until two later backups exist.
+/// - Memory and descriptors hold no copy. A restart would reset them, so they are judged on the
+///   node that is never restarted.
+/// - Backups hold three copies. The leader of the metadata group keeps two backups. While that
+///   leader was paused, another node led and took a third backup, which it keeps until two later
+///   backups exist.
 const RESOURCES: [(&str, f64); 4] =
     [("Memory, MiB", 0.0), ("Descriptors", 0.0), ("Data, MiB", 1.0), ("Backups, MiB", 3.0)];
 const BACKUPS: usize = 3;

@@ -18,7 +18,7 @@ const TEXT: &str = "Could you look at the draft before tomorrow's meeting? The f
                     three have changed, and I'd like a second opinion on the summary.";
 /// One in this many messages is sent to the group.
 const GROUP_MESSAGE_EVERY: usize = 40;
-/// A client reads by REST once in this many messages.
+/// A client makes one REST read for every this many messages that it sends.
 const READ_EVERY: usize = 100;
 const ROUND_GRACE: Duration = Duration::from_secs(60);
 

@@ -237,7 +237,7 @@ impl Device {
         }
     }
 
-    /// Allows sending to a group, once it exists.
+    /// Lets the device start sending to `group`. Called once the group exists.
     pub(crate) fn open_lane(&mut self, group: &str) {
         for lane in &mut self.lanes {
             if matches!(&lane.to, Recipient::Group(name) if name == group) {

@@ -136,8 +136,11 @@ impl PendingSend {
         }
     }
 
-    /// Marks the message as in flight under `tag`. A retry without an order number is recorded as a
-    /// new operation.
+    /// Marks the message as in flight under `tag`.
+    ///
+    /// If the message has no order number, only its id deduplicates retries, and a retry may be
+    /// stored after later messages. The history therefore records each attempt at such a message as
+    /// a separate operation, and a retry ends the previous attempt with an unknown outcome.
     fn start_attempt(
         &mut self,
         origin: SendOrigin,
@@ -212,12 +215,13 @@ fn commit_invocation(body: &Body, origin: SendOrigin, hash: u64) -> Option<OpVal
 }
 
 impl SendLane {
-    /// Returns whether this is a group lane in which every message in flight has had an attempt
+    /// Returns whether this lane sends to a group, and every message in flight has had an attempt
     /// with an unknown outcome.
     ///
-    /// If such a message is then refused, the device cannot abandon it, because the earlier attempt
-    /// may have been stored. The message may thus stay in the lane forever. When the run ends and
-    /// waits for devices to finish their sends, it therefore does not wait for this message.
+    /// If such a message is refused on a later attempt, the device cannot abandon it, because the
+    /// earlier attempt may have been stored. The message may thus stay in the lane forever. So when
+    /// the run ends and waits for the devices to finish their sends, it does not wait for a blocked
+    /// lane.
     pub(super) fn is_blocked(&self) -> bool {
         let mut in_flight = self.unacked.iter().take(self.window);
         in_flight.all(|msg| msg.outcome_unknown) && matches!(self.to, Recipient::Group(_))
@@ -436,7 +440,8 @@ impl Device {
         }
     }
 
-    /// Replaces a message that was refused because of its keys, keeping its order number.
+    /// Replaces a message that was refused because of the encryption keys that it used. The
+    /// replacement gets the same order number.
     fn resend_with_new_keys(
         &mut self,
         position: SendPosition,

@@ -131,7 +131,8 @@ impl World {
         }
     }
 
-    /// Checks that the connections of a drained cluster are up to date, and ends the workload.
+    /// Checks that every connection has caught up with the channel, and ends the channel workload.
+    /// Call it once the run's workload has drained.
     pub(super) fn finish_channel(&mut self) {
         let behind = |world: &Self| world.channel.as_ref().and_then(ChannelWorkload::find_behind);
         if behind(self).is_some() {

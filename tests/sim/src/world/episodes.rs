@@ -273,10 +273,11 @@ impl World {
         self.run_for(DETECTION_TIME);
     }
 
-    /// Connects the receiver to the gateway, and makes the first follower the gateway's source.
+    /// Connects the receiver to the gateway node, in such a way that the gateway gets the shard's
+    /// events from the first follower.
     ///
     /// To achieve that, the gateway is cut off from the other replicas while the receiver connects.
-    /// A gateway keeps using the replica that answered.
+    /// Afterwards, the gateway keeps using the replica that answered.
     fn connect_through_follower(&mut self, fixture: &Fixture) -> Outcome {
         self.cut_gateway_from(fixture, &[fixture.leader, fixture.followers[1]]);
         self.connect_probe(fixture.receiver, fixture.gateway)?;

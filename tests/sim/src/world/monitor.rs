@@ -25,7 +25,8 @@ const CHECK_INTERVAL: Time = 10 * MS;
 /// A node must exit within this time after a failed fsync.
 const FSYNC_EXIT_TIMEOUT: Time = SECOND;
 const CURSOR_CHECK_INTERVAL: Time = 250 * MS;
-/// The first observer id for cursor samples, above all process numbers.
+/// Samples of cursors are recorded under observer ids that start at this value. It is higher than
+/// every process number, so the two never collide.
 const OBSERVER_ID_BASE: u32 = 1 << 30;
 
 /// A failed fsync: the incarnation in which it happened, and the time by which that incarnation
@@ -272,8 +273,10 @@ impl InvariantMonitor {
         }
     }
 
-    /// Returns whether a node's damaged tables may be the reason why it stopped. Stopping for that
-    /// reason is never allowed, even if the run has another fault that could have stopped the node.
+    /// Returns whether a node may have stopped because its tables are damaged.
+    ///
+    /// Damaged tables must never stop a node. Such a stop is a violation even if the run has
+    /// another fault that is allowed to stop nodes.
     fn may_be_due_to_tables(&self, server: &Server, reason: &str) -> bool {
         let mentions = |texts: &[&str]| texts.iter().any(|text| reason.contains(text));
         let has_disk_failed = mentions(&["the simulated machine", "injected fault", "is full"]);

@@ -12,8 +12,8 @@ use crate::tables::EngineDisk;
 /// If a node is scheduled to crash during a write but writes nothing, it crashes after this time
 /// anyway.
 const CRASH_TIMEOUT: Time = 500 * MS;
-/// How long the simulated operator lets a node wait for a permanently lost voter, before telling
-/// the node to accept the loss of its last write.
+/// How long the simulated operator lets a node wait for a permanently lost voter. After this time,
+/// the operator tells the waiting node to accept that its own last write is lost.
 const ACCEPT_LOSS_AFTER: Time = 15 * SECOND;
 
 impl World {

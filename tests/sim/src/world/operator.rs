@@ -33,8 +33,10 @@ pub(super) struct Operator {
 }
 
 impl World {
-    /// Proposes the pending shard moves. Once a node is permanently lost, it also shortens the
-    /// delay before that node's replicas are replaced, if other nodes can take them.
+    /// Proposes the pending shard moves.
+    ///
+    /// If a node is permanently lost, this also shortens the `repair_after` setting. The lost
+    /// node's replicas are then replaced sooner, provided that other nodes can take them.
     pub(super) fn run_operator(&mut self) {
         let has_formed = self.monitor.placement.config().is_some();
         if !self.settings.is_partially_replicated()

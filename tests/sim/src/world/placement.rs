@@ -73,7 +73,7 @@ struct KnownVoters {
     voters: BTreeSet<u64>,
 }
 
-/// What the placement checks keep between samples.
+/// The state that the placement checks keep from one sample of the cluster to the next.
 #[derive(Default)]
 pub(super) struct PlacementMonitor {
     /// The latest cluster config that any node has applied.
@@ -137,7 +137,8 @@ impl PlacementMonitor {
         deleted
     }
 
-    /// Updates the cluster config, and the voters of the groups that the node leads.
+    /// Updates the known cluster config from the sampled node. For each group that the node leads,
+    /// also updates the known voters.
     fn observe_groups(&mut self, sample: &NodeSample<'_>) {
         for group in &sample.groups {
             let applied = group.applied_index.unwrap_or(0);

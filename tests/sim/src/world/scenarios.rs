@@ -374,8 +374,8 @@ fn a_former_leader_abandons_its_comparison_of_replicas() {
         let view = world.servers[old].view().ok_or("the leader runs")?;
         world.servers[old].spawn(view.transfer_leader(SHARD, new as u64 + 1));
         world.wait_for("leadership moves", |world| world.leads(new) && !world.leads(old))?;
-        // Give the former leader time to notice that it no longer leads. Its comparison polls every
-        // 250 ms, and notices after the next poll.
+        // Give the former leader time to notice that it no longer leads. Its replica comparison
+        // polls every 250 ms, and detects the loss of leadership after the next poll.
         world.run_for(400 * MS);
         ensure("the comparison cannot have ended", world.applied(new) < index)?;
         let compared =

@@ -1,5 +1,6 @@
 //! Reports two kinds of violation that the simulator detects itself: a startup that breaks a
-//! journal invariant, and a cluster that does not drain.
+//! journal invariant, and a run in which the devices' pending work never finishes (the cluster does
+//! not *drain*).
 
 use crate::device::Device;
 use crate::network::SECOND;

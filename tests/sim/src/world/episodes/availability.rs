@@ -48,8 +48,10 @@ impl World {
         self.play_partial_failure(PARTIAL_FAILURES[choice])
     }
 
-    /// Runs the availability check with this fault. Fails on a violation, and also if the check
-    /// cannot set up its situation, which would merely skip a normal episode.
+    /// Runs the availability check with this fault, and fails on a violation.
+    ///
+    /// It also fails if the check cannot set up the situation that it needs. A normal episode would
+    /// merely be skipped in that case.
     #[cfg(test)]
     pub(in crate::world) fn check_availability(&mut self, fault: FaultBuilder) -> Outcome {
         self.play_partial_failure(fault)
@@ -64,14 +66,15 @@ impl World {
         )?;
         self.wait_for("the replicas settle", Self::replicas_are_settled)?;
         // Wait until every node passes its readiness check, as a load balancer would have done
-        // before the fault. This must happen first, because a node that has never been ready waits
-        // for missing peers before it becomes ready.
+        // before the fault. This must happen before the fault starts. A node that has never been
+        // ready does not become ready while it is still waiting for missing peers.
         self.wait_for("every node passes its readiness check", |world| {
             let mut gateways = world.servers.iter().filter_map(Server::gateway);
             gateways.all(|gateway| gateway.readiness().ready)
         })?;
         self.start_sdk_clients()?;
-        // These probes never move to another node, like clients that do not use an SDK.
+        // Connect one probe (a test client) to each node. Like a client that does not use an SDK, a
+        // probe never moves to another node.
         let mut bystanders = Vec::new();
         for node in 0..nodes {
             bystanders.push(self.add_probe(&format!("bystander{node}"), node)?);

@@ -78,7 +78,8 @@ impl World {
         self.expect(signed_out, violation, Probe::is_closed)
     }
 
-    /// The gateway's source still answers polls and queries, but no longer applies log entries.
+    /// Stalls the gateway's source, the replica that the gateway polls for the shard's events. The
+    /// source still answers polls and queries, but no longer applies log entries.
     ///
     /// The gateway must switch to another replica. It must not read from the stalled replica again,
     /// even if it cannot reach any other.

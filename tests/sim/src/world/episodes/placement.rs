@@ -54,7 +54,9 @@ impl World {
         let other = self.cluster_config().shards.keys().copied().find(|id| *id != shard);
         let other = other.ok_or("there are two shards")?;
         let spare = self.nodes_without(shard).into_iter().find(|node| *node != gateway);
-        // The second follower remains within the gateway's reach.
+        // The other shard is placed on these three nodes, which are then cut off from the gateway.
+        // The second follower is not among them, so the gateway can still reach the fixture's
+        // shard.
         let unreachable = [leader, fixture.followers[0], spare.ok_or("five nodes run")?];
         self.pause_rebalancing()?;
         self.place(other, unreachable)?;

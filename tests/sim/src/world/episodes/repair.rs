@@ -1,4 +1,5 @@
-//! The episode in which no replica of a shard is intact, but every row still has a good copy.
+//! The episode in which every replica of a shard is damaged, each in different rows. Every row is
+//! still intact on some replica, so the replicas must repair each other.
 
 use bytes::Bytes;
 use chat::{ConversationId, Message, Seq};
