@@ -200,8 +200,16 @@ impl Default for ProfileCache {
 impl ProfileCache {
     /// Drops the profile of `user` if `event` may have changed it.
     pub fn on_event(&self, user: &UserId, event: &UserEvent) {
-        use UserEvent::{AddedToList, RemovedFromList, VisibilityChanged};
-        if !matches!(event, AddedToList { .. } | RemovedFromList { .. } | VisibilityChanged) {
+        // These events are frequent for a user with many conversations, and concern nothing that a
+        // profile holds.
+        let leaves_profile_unchanged = matches!(
+            event,
+            UserEvent::AddedToList { .. }
+                | UserEvent::RemovedFromList { .. }
+                | UserEvent::BacklogListed { .. }
+                | UserEvent::VisibilityChanged
+        );
+        if !leaves_profile_unchanged {
             self.remove(user);
         }
     }
@@ -440,6 +448,16 @@ mod tests {
         fake.apply_user(&bob.user, &UserCommand::EndSession { device: bob.device });
         let problem = profiles.check_session(&bob.user, bob.device).await.expect_err("signed out");
         assert_eq!(problem.code, ProblemCode::SessionEnded);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn profile_stays_cached_when_a_list_entry_is_woken() {
+        let (_fake, profiles, alice) = gateway().await;
+        let conversation = chat::ConversationId::direct(&alice.user, &crate::testing::user("bob"));
+        profiles.cache.on_event(&alice.user, &UserEvent::BacklogListed { conversation });
+        assert!(is_admitted(&profiles, &alice));
+        profiles.cache.on_event(&alice.user, &UserEvent::SettingsChanged);
+        assert!(!is_admitted(&profiles, &alice));
     }
 
     #[tokio::test(start_paused = true)]
