@@ -56,8 +56,6 @@ pub struct NemesisSummary {
     pub counts: BTreeMap<(&'static str, NemesisPhase), u32>,
 }
 
-impl NemesisSummary {}
-
 /// Injects and heals faults according to a schedule.
 pub struct Nemesis {
     faults: Vec<Box<dyn Fault>>,
