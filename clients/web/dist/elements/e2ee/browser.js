@@ -2,7 +2,10 @@
 
 /** The smallest valid module. It shows whether WebAssembly is allowed, before the real one is fetched. */
 const EMPTY_MODULE = [0, 97, 115, 109, 1, 0, 0, 0]
-/** A browser reports a violation of the policy in a later task than the failure. */
+/**
+ * How long to wait for a `securitypolicyviolation` event after a load has failed. If the Content
+ * Security Policy blocked the load, the browser fires that event in a later task than the failure.
+ */
 const VIOLATION_DELAY_MS = 50
 
 export const isSupported = typeof WebAssembly !== 'undefined'
@@ -20,7 +23,8 @@ export async function start(onReply, onFailure) {
   })
   const script = new URL('./e2ee.js', import.meta.url)
   const port = await startWorker(script, onReply, onFailure).catch(() => {
-    // A page that was opened from a file can start no such worker, whatever its policy.
+    // Warn that the worker could not be started. Skip the warning on a page that was opened from a
+    // file, because such a page cannot start the worker under any content security policy.
     if (globalThis.location?.protocol !== 'file:')
       console.warn(
         'synod: encryption runs in the page, where a large group can freeze it for a moment.',
@@ -38,19 +42,25 @@ function isSameOrigin(url) {
 
 let policy
 
-/** A page that enforces Trusted Types starts a worker only from a URL that one of its policies has made. */
+/**
+ * Returns `url` in a form from which a worker can be started. If the page enforces Trusted Types,
+ * the browser accepts only a URL that one of the page's policies has created.
+ */
 function trusted(url) {
   try {
     policy ??= globalThis.trustedTypes?.createPolicy('synod', { createScriptURL: (own) => own })
   } catch {
-    // The page does not allow this name, and may have a default policy instead.
+    // The page does not allow a policy with the name `synod`. Continue with the plain URL, because
+    // the page may have a default policy.
   }
   return policy?.createScriptURL(String(url)) ?? url
 }
 
 function startWorker(script, onReply, onFailure) {
   return new Promise((resolve, reject) => {
-    // A worker must have the page's origin, but may import a script from another.
+    // A worker's script must have the page's origin, but it may import a script from another
+    // origin. So if `script` is from another origin, start the worker from a blob that only imports
+    // `script`.
     const importer = new Blob([`import ${JSON.stringify(script)}`], { type: 'text/javascript' })
     const url = isSameOrigin(script) ? script : URL.createObjectURL(importer)
     const worker = new Worker(trusted(url), { type: 'module', name: 'synod-e2ee' })
@@ -86,7 +96,10 @@ async function startInThisThread(script, onReply) {
   }
 }
 
-/** Runs `load`. If the page's policy blocks `url`, the error names the directive. */
+/**
+ * Runs `load`. If it fails because the page's Content Security Policy blocks `url`, the thrown
+ * error names the directive that blocked it.
+ */
 async function namingViolation(url, load) {
   let directive
   const listener = ({ blockedURI, effectiveDirective, disposition }) => {
