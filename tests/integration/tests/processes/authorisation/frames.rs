@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use chat::ConversationId;
-use futures::future::join_all;
+use futures::{StreamExt as _, stream};
 use prost::Message as _;
 use proto::frames::{
     self, ClientFrame, ServerFrame, client_frame, read_history, send, server_frame,
@@ -29,6 +29,12 @@ const SCHEMA: &str = include_str!("../../../../../proto/schema/frames.proto");
 ///
 /// The frames share a connection because the test would otherwise need a thousand more connections.
 const FRAMES_PER_BAD_TOKEN: usize = 8;
+/// How many callers send frames at the same time.
+///
+/// The nodes are unoptimised, and share the machine with those of other tests. If all callers send
+/// at once, their requests can queue on a node until they time out. The node then answers
+/// `unavailable`, which says nothing about authorisation.
+const CONCURRENT_CALLERS: usize = 3;
 
 /// Returns the field names of the oneof `name` of `message` in a protobuf schema.
 pub(crate) fn oneof_fields(schema: &str, message: &str, name: &str) -> BTreeSet<String> {
@@ -359,14 +365,14 @@ fn hello(world: &World, caller: CallerKind) -> Option<client_frame::Frame> {
 
 pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
     assert_all_frames_covered(world);
-    let callers = || CallerKind::ALL.into_iter();
     for transport_kind in
         [BinaryTransport::Quic, BinaryTransport::WebSocket, BinaryTransport::WebTransport]
     {
-        join_all(
-            callers().map(|caller| check_binary_frames(world, matrix, caller, transport_kind)),
-        )
-        .await;
+        stream::iter(CallerKind::ALL)
+            .for_each_concurrent(CONCURRENT_CALLERS, |caller| {
+                check_binary_frames(world, matrix, caller, transport_kind)
+            })
+            .await;
     }
 }
 
