@@ -161,7 +161,9 @@
   })
 
   onMount(() => {
-    if (matchMedia('(hover: hover)').matches && chat.host.mayTakeFocus())
+    // A thread's composer appears because the user has just opened that thread.
+    const isExpected = thread !== undefined || !chat.current.hasFocusMoved()
+    if (isExpected && matchMedia('(hover: hover)').matches && chat.host.mayTakeFocus())
       area.focus({ preventScroll: true })
     restoring = restoreFiles().finally(() => (restoring = undefined))
     return () => {

@@ -15,8 +15,12 @@
     const members = [...selected]
     const posting = membersPost ? 'members' : 'admins'
     return chat.notices.attempt(
-      async () =>
-        chat.show(await chat.client.groups.createChannel(name.trim(), members, { posting })),
+      async () => {
+        chat.show(await chat.client.groups.createChannel(name.trim(), members, { posting }))
+        // Remove the dialog now. If `Confirm` dismissed it, the focus would return to the button
+        // that opened it, and the channel's composer would leave the focus there.
+        close()
+      },
       { blocked: t('members.blockedYou') },
     )
   }

@@ -3,6 +3,7 @@
 
 import type { Draft, Message, Peer, Timeline, TimelineSnapshot } from '@synod/sdk'
 import type { Anchor } from '../../ui/gestures'
+import { focusedElement } from '../../ui/root'
 import type { Chat } from '../chat.svelte'
 import {
   answerKey,
@@ -75,6 +76,8 @@ export class CurrentConversation {
   )
   #opened:
     { id: string; timeline: Timeline; unsubscribe(): void; filling?: 'older' | 'full' } | undefined
+  /** The element that had the focus when the conversation was selected. */
+  #focusedAtSelection: Element | undefined
 
   constructor(private readonly chat: Chat) {}
 
@@ -90,6 +93,7 @@ export class CurrentConversation {
     if (this.#opened?.id === id) return
     this.#opened?.unsubscribe()
     this.#opened = undefined
+    this.#focusedAtSelection = focusedElement()
     this.targetSeq = this.highlightedSeq = this.dividerSeq = this.threadRoot = 0
     this.dialog = this.menu = undefined
     this.isSearching = false
@@ -114,6 +118,17 @@ export class CurrentConversation {
       this.view = view
     })
     this.#opened = { id, timeline, unsubscribe }
+  }
+
+  /**
+   * Returns whether the focus has moved to another element since the conversation was selected.
+   *
+   * The composer can appear long after that, for example when its code comes over a slow link. By
+   * then the user may be typing in the search field, and the composer must not interrupt them.
+   */
+  hasFocusMoved(): boolean {
+    const focused = focusedElement()
+    return focused !== undefined && focused !== this.#focusedAtSelection
   }
 
   /** Opens a conversation at a message, fetching its surroundings if needed. */

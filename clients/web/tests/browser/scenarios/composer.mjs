@@ -40,6 +40,46 @@ scenario(
   },
 )
 
+scenario('a new composer takes the focus, unless the user has moved it meanwhile', async () => {
+  const [person] = await Promise.all([join('focus-user'), account('focus-friend')])
+  const { page } = person
+  const button = (name) => page.getByRole('button', { name })
+  const composerFor = (title) => page.getByRole('textbox', { name: `Message to ${title}` })
+  const isFocused = (title) => composerFor(title).and(page.locator(':focus')).waitFor()
+
+  await button('New conversation').click()
+  await person.pick('focus-friend')
+  await page.getByLabel('Group name').fill('Choir')
+  await button('Create group').click()
+  await isFocused('Choir')
+  await button('New conversation').click()
+  await button('New channel').click()
+  await page.getByLabel('Channel name').fill('Concerts')
+  await button('Create channel').click()
+  await isFocused('Concerts')
+  await person.openGroup('Choir')
+  await isFocused('Choir')
+  await page.keyboard.press('Control+k')
+  await page.getByRole('option', { name: 'Concerts' }).click()
+  await isFocused('Concerts')
+  await page.reload()
+  await isFocused('Concerts')
+
+  // Simulate a slow link, on which the list is there before the code that shows a conversation.
+  let release
+  const released = new Promise((resolve) => (release = resolve))
+  await page.route('**/ConversationView-*.js', (route) => released.then(() => route.continue()))
+  await page.goto(person.url)
+  await person.openGroup('Choir')
+  await page.locator('a[aria-current]', { hasText: 'Choir' }).waitFor()
+  const search = page.getByRole('searchbox')
+  await search.pressSequentially('nee')
+  release()
+  await composerFor('Choir').waitFor()
+  await page.keyboard.type('dle')
+  assert.equal(await search.inputValue(), 'needle')
+})
+
 scenario('a draft survives editing, replying and store failures', async () => {
   const [wyn, xen] = await Promise.all([join('wyn'), peer('xen')])
   await wyn.openDirect('xen')
