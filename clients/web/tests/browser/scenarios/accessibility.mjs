@@ -17,6 +17,7 @@ scenario(
       await axe(ola.page, `a conversation, ${colorScheme}`)
       for (const name of ['New conversation', 'Settings', 'Conversation details']) {
         await ola.page.getByRole('button', { name }).click()
+        await ola.page.getByRole('dialog').waitFor()
         await axe(ola.page, `${name}, ${colorScheme}`)
         await ola.page.keyboard.press('Escape')
       }

@@ -121,6 +121,7 @@ scenario(
     await page.keyboard.press('Enter')
     await page.keyboard.press('Enter')
     await friend.sees(person.name, 'see www.example.com or ann@example.com 🎉')
+    await person.sees('🎉')
     const targets = await person
       .message('🎉')
       .getByRole('link')
@@ -227,6 +228,7 @@ scenario(
     await person.sees('a needle elsewhere')
     await rowOf(person, /Draft.*this one/).waitFor()
     await page.reload()
+    await rowOf(person, /Draft.*this one/).waitFor()
     await page.getByRole('searchbox').press('ArrowDown')
     await keyboard.press('ArrowDown')
     await keyboard.press('ArrowUp')

@@ -218,7 +218,8 @@ scenario(
     await chat.getByText('Hello, el-first').waitFor()
     await chat.evaluate((element) => element.signOut())
     await chat.getByText('You are not signed in').waitFor()
-    assert.deepEqual(await sessionsOf(first), [])
+    // Besides the session that `signOut` ends, the element has ended a spare one in the background.
+    await until('no session remains', async () => (await sessionsOf(first)).length === 0)
   },
 )
 

@@ -228,6 +228,7 @@ scenario(
     await editor.pick('m-reader')
     await press(editor, 'Create channel')
     await reader.openGroup('Town square')
+    await reader.page.getByRole('textbox', { name: 'Message to Town square' }).waitFor()
     await reader.send('Who has seen my cat?')
     await editor.sees('Who has seen my cat?')
   },

@@ -114,7 +114,7 @@ scenario(
       .getByRole('link', { name: 'At least 1.000 unread' })
       .getByText('1.000+', { exact: true })
       .waitFor()
-    assert.match(await page.title(), /^\(1\.000\+\) /)
+    await until('the title has the count', async () => (await page.title()).startsWith('(1.000+) '))
 
     await (await rhea.search('line 1500.', /line 1500\./)).click()
     await until('the result is in view', async () => (await visibleLines(rhea)).includes(1_500))
@@ -183,6 +183,7 @@ scenario(
     await page.keyboard.press('Enter')
     assert.equal((await tobias.sees(team, 'Fine by me')).thread, root.seq)
     await log.getByRole('button', { name: '2 replies' }).waitFor()
+    await thea.sees('Fine by me', panel)
     assert.deepEqual(await thea.texts(panel), [root.text, 'At the station', 'Fine by me'])
     assert.equal(await composer.inputValue(), 'a draft')
     await checkScreen(page, 'thread')

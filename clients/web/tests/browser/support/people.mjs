@@ -167,6 +167,7 @@ export class Person {
       .getByRole('dialog')
       .getByRole('button', { name: 'Encrypt this conversation' })
     await header.getByRole('button', { name: 'Conversation details' }).click()
+    await this.page.getByRole('dialog').waitFor()
     await offer.or(lock).first().waitFor()
     // Click the button that offers encryption, if it is still there. It disappears when another
     // member turns encryption on, which can happen at any moment.
