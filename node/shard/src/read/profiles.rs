@@ -200,14 +200,18 @@ impl Default for ProfileCache {
 impl ProfileCache {
     /// Drops the profile of `user` if `event` may have changed it.
     pub fn on_event(&self, user: &UserId, event: &UserEvent) {
-        // These events are frequent for a user with many conversations, and concern nothing that a
-        // profile holds.
+        // These events concern the conversation list, presence or push registrations. A profile
+        // holds none of those.
         let leaves_profile_unchanged = matches!(
             event,
             UserEvent::AddedToList { .. }
                 | UserEvent::RemovedFromList { .. }
                 | UserEvent::BacklogListed { .. }
+                | UserEvent::FlagsChanged(_)
+                | UserEvent::PrivateChange(..)
                 | UserEvent::VisibilityChanged
+                | UserEvent::PushAdded { .. }
+                | UserEvent::PushRemoved { .. }
         );
         if !leaves_profile_unchanged {
             self.remove(user);
@@ -451,11 +455,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn profile_stays_cached_when_a_list_entry_is_woken() {
+    async fn profile_stays_cached_after_events_that_do_not_change_it() {
         let (_fake, profiles, alice) = gateway().await;
         let conversation = chat::ConversationId::direct(&alice.user, &crate::testing::user("bob"));
-        profiles.cache.on_event(&alice.user, &UserEvent::BacklogListed { conversation });
-        assert!(is_admitted(&profiles, &alice));
+        let unread_mark = chat::PrivateChange { cleared: None, marked_unread: true };
+        let pinned = chat::EntryFlags {
+            conversation,
+            pinned: true,
+            archived: false,
+            muted: false,
+            mentions_only: false,
+        };
+        for event in [
+            UserEvent::BacklogListed { conversation },
+            UserEvent::FlagsChanged(pinned),
+            UserEvent::PrivateChange(conversation, unread_mark),
+            UserEvent::PushAdded { push: chat::PushId(1) },
+            UserEvent::PushRemoved { push: chat::PushId(1) },
+        ] {
+            profiles.cache.on_event(&alice.user, &event);
+            assert!(is_admitted(&profiles, &alice), "after {event:?}");
+        }
         profiles.cache.on_event(&alice.user, &UserEvent::SettingsChanged);
         assert!(!is_admitted(&profiles, &alice));
     }
