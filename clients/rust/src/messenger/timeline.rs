@@ -142,7 +142,7 @@ impl Messenger {
             cluster_last: 0,
             absent: Vec::new(),
             checked_at: None,
-            connections: 0,
+            generation: 0,
             last_fetch: None,
             _registered: self.shared.list.lock().views.clone(),
         };
@@ -237,7 +237,7 @@ struct TimelineView {
     checked_at: Option<Instant>,
     /// Incremented whenever the conversation's last seq must be fetched again, for example after a
     /// reconnect. A fetch that started before the latest increment does not set `checked_at`.
-    connections: u64,
+    generation: u64,
     /// The seq before which the last fetch asked for a page of messages.
     last_fetch: Option<u64>,
     _registered: super::list::ViewCount,
@@ -278,8 +278,7 @@ impl TimelineView {
     /// messages and its list entry. If the store has no messages, the caller passes a whole page as
     /// `limit`.
     fn check_end(&self, shared: &Arc<Shared>, limit: u64) -> Fetch<Self> {
-        let (shared, address, connections) =
-            (shared.clone(), self.address.clone(), self.connections);
+        let (shared, address, generation) = (shared.clone(), self.address.clone(), self.generation);
         Box::pin(async move {
             let (shared, address) = (&shared, &address);
             let page = shared.with_client(|client| async move {
@@ -292,7 +291,7 @@ impl TimelineView {
             let page = page.await?;
             Ok(Box::new(move |view: &mut Self| {
                 view.on_page(u64::MAX, &page);
-                view.checked_at = (view.connections == connections).then(Instant::now);
+                view.checked_at = (view.generation == generation).then(Instant::now);
             }) as Edit<Self>)
         })
     }
@@ -362,7 +361,7 @@ impl View for TimelineView {
 
     fn note(&mut self, scope: Scope) -> bool {
         if scope == Scope::Connection || scope == Scope::Outdated(self.address.id) {
-            self.connections += 1;
+            self.generation += 1;
             (self.checked_at, self.last_fetch) = (None, None);
         }
         if scope == Scope::Outdated(self.address.id) {
