@@ -354,8 +354,9 @@ pub enum UserCommand {
         /// The conversation's current state, as it concerns this user.
         update: SummaryUpdate,
     },
-    /// Marks a list entry's summary as outdated, because the conversation has changed. The entry
-    /// becomes live: requests look up the conversation again. Needs feature level 3.
+    /// Tells a list entry that its conversation has changed, so the summary stored in the entry is
+    /// outdated. The entry becomes live, which means that requests look up the conversation instead
+    /// of using the summary. Needs feature level 3.
     WakeEntry {
         /// The conversation.
         conversation: ConversationId,

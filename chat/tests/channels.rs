@@ -1,5 +1,8 @@
-//! Tests of channels. The harness keeps the member and author rows outside the conversation, as a
-//! shard does, and checks after every command that the conversation holds no ordinary member.
+//! Tests of channels.
+//!
+//! A shard stores a channel's member and author rows separately from its `Conversation`. The test
+//! harness, `Channel`, does the same. After every command, it checks that `Conversation::members`
+//! holds only the members whose role is higher than `Role::Member`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

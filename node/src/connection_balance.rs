@@ -55,8 +55,8 @@ const EXCESS_DIVISOR: u64 = 5;
 /// rounds, the receiving node's load must rise by at least this percentage of the sending node's
 /// load.
 const PROGRESS_PERCENT_MIN: u64 = 2;
-/// The number of rounds within which the load of a node that is sent clients must rise by
-/// `PROGRESS_PERCENT_MIN`. If it does not, no more clients are sent to that node.
+/// Sending clients to another node should raise its load by `PROGRESS_PERCENT_MIN`. If that has not
+/// happened after this many rounds of sending, this node stops sending clients there.
 const PROGRESS_ROUNDS_MAX: u32 = 12;
 
 /// Asks a node for its number of connections. The node answers `None` if it currently takes no part

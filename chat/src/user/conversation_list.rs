@@ -699,9 +699,10 @@ pub(super) fn update_summary(
     update_entry(user, id, |entry| {
         entry.summary = Some(update.summary);
         entry.tags.clone_from(&update.tags);
-        // A new summary normally makes a woken entry dormant again. But a summary from version 0.2,
-        // which has no `entry_version`, may have been made before the entry was last woken. In that
-        // case the entry stays woken.
+        // A woken entry ignores its summary, because the conversation has changed. A new summary
+        // normally clears `is_woken`, which makes the entry dormant again. But an update from Synod
+        // 0.2 has no `entry_version`, so its summary may be older than the last wake. Such an
+        // update leaves `is_woken` unchanged.
         entry.is_woken &= update.entry_version.is_none();
         entry.joined = update.joined;
         entry.behind = behind;

@@ -80,7 +80,12 @@ export interface NewDevice {
 /** A device that its user has not approved. */
 export type UnapprovedDevice = NewDevice
 
-/** The device that signed an encrypted message. `key` is in hexadecimal, and `check` is a `SignerCheck` of frames.proto. */
+/**
+ * The device that signed an encrypted message. `key` is its signature key, in hexadecimal.
+ *
+ * `check` says whether the sender's identity had approved the device. Its values are those of the
+ * `SignerCheck` enum in `frames.proto`.
+ */
 export interface Signer {
   device: string
   key: string

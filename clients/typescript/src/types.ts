@@ -431,7 +431,10 @@ export interface MessageChangeEvent {
   message: Message | undefined
 }
 
-/** How much of a pending message's files is uploaded. Fractions are of bytes, from 0 to 1. */
+/**
+ * The upload progress of a pending message's files. Each fraction is the uploaded bytes divided by
+ * the total bytes, so it ranges from 0 to 1.
+ */
 export interface UploadProgress {
   messageId: string
   /** The uploaded fraction of all of the message's files together. */

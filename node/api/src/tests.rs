@@ -493,7 +493,8 @@ async fn applied_group_change_succeeds_even_if_its_retry_is_refused() {
     assert_problem(&add("dave", None).await, 403, "not_allowed");
 
     // Alice is made an owner and demotes herself, but the response is lost. The retry is refused,
-    // because she is no longer an owner.
+    // because she is no longer an owner. Her request must still succeed, because the first attempt
+    // was applied.
     let by = bob;
     let member = alice.user.clone();
     fake.apply(id, &chat::Command::SetRole { by, member, role });

@@ -476,8 +476,8 @@ fn required_assets(proposal: &Proposal) -> Option<BTreeSet<AssetId>> {
     }
 }
 
-/// Returns whether the first message of a direct conversation is unsolicited. It is, unless
-/// `receiver` or the application's backend sent it.
+/// Returns whether `message`, the first message of a direct conversation, is unsolicited. That is
+/// always the case, except when a user writes to themselves or the application's backend sent it.
 ///
 /// Unsolicited messages count against the limit on how fast other users may add conversations to
 /// the conversation list of `receiver`.

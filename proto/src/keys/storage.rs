@@ -23,9 +23,9 @@ fn has_kind_byte(key: &[u8], kinds: &[Kind]) -> bool {
 /// Returns the length of the prefix that identifies a key's partition. The result for a key must
 /// never change.
 ///
-/// Each slot is one partition. Among the rows that belong to no slot, each kind of row is a
-/// partition. If the keys of such a kind contain a Raft group, the kind has one partition per
-/// group.
+/// If the row belongs to a slot, its partition is that slot. Rows that belong to no slot are
+/// partitioned by their kind byte. If their keys contain a Raft group id, they are partitioned by
+/// both the kind byte and the group.
 pub fn partition_len(key: &[u8]) -> usize {
     let of_a_group = [Kind::Applied, Kind::Outbox, Kind::Staging, Kind::Installing, Kind::Feed];
     if !key.starts_with(&RESERVED.to_be_bytes()) {

@@ -20,8 +20,9 @@ use crate::{
     type_config::{AppendEntriesRequest, LogId},
 };
 
-/// A replica is far behind if the leader has committed more than this many entries beyond the end
-/// of the request that it is sending to the replica.
+/// When the leader sends a request to a replica, it counts the committed entries that come after
+/// the request's last entry. The replica is far behind if that count exceeds this value times
+/// `depth`, the number of entries that the group may have in flight.
 const LAG_THRESHOLD_ENTRIES: u64 = 64;
 /// The delay before a request, as a multiple of the time that the previous one took.
 const DELAY_FACTOR: u32 = 5;

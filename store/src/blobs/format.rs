@@ -1,7 +1,10 @@
 //! The blob file format: a header followed by segments, all of the same size except the last.
 //!
-//! A segment's offset follows from its index. Its role (middle, last, or tail of a paused write) is
-//! not stored, but is covered by its authentication tag or checksum.
+//! A segment's offset is computed from its index.
+//!
+//! Each segment has a role: it is a middle segment, the last segment, or the unfinished end of a
+//! paused write. The role is not stored in the file, but it is an input to the segment's
+//! authentication tag or checksum.
 //!
 //! ```text
 //! 0    7 bytes magic, 1 byte version, 1 byte: 1 = encrypted, 7 bytes zero

@@ -35,7 +35,8 @@ pub(crate) struct SdkClient {
     network: SimNetwork,
     client: SimulatedClient,
     nodes: Vec<SocketAddr>,
-    /// The node and its incarnation for each of the client's connection ids.
+    /// Maps each connection id to the index of the node that the client dialed, and to the
+    /// incarnation number that the node had at that time.
     connections: BTreeMap<u64, (usize, u64)>,
     pub(crate) user: UserId,
     /// The messages that the application has sent, indexed by ticket.

@@ -127,7 +127,12 @@ export class Messages {
     await this.context.rest.call('PATCH', messagePath(message), body)
   }
 
-  /** Removes another user's reaction. Needs a group's owner or admin. In an encrypted conversation the cluster has no reactions to remove. */
+  /**
+   * Removes another user's reaction. The caller must be an owner or admin of the group.
+   *
+   * In an encrypted conversation, reactions are sent as encrypted messages. The cluster does not
+   * see them as reactions, so this call cannot remove them.
+   */
   async removeReaction(message: MessageRef, userId: string): Promise<void> {
     await this.context.rest.call(
       'DELETE',

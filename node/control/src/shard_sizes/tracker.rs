@@ -101,9 +101,9 @@ impl SizeTracker {
         now: Instant,
     ) {
         self.base = ShardSize { bytes: halves.total_bytes(), halves: Some(halves) };
-        // Count half of the growth during the scan as included in the result. Writes are spread
-        // evenly over the slots, so the scan saw about half of the writes that happened while it
-        // ran.
+        // The shard may have been written to while the scan ran. Writes are spread evenly over the
+        // slots, so the scan saw about half of them. Assume that `base` already includes half of
+        // the growth during the scan.
         self.base_growth_bytes = (during.start.growth_bytes + during.end.growth_bytes) / 2;
         self.base_at = now;
         self.scanned_index = Some(during.start.applied_index);

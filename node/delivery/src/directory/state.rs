@@ -368,8 +368,10 @@ impl DirectoryState {
         }
     }
 
-    /// For each slot whose chosen home is unreachable or no longer a home, chooses another home, if
-    /// a usable one exists.
+    /// Updates each slot's `chosen_home`, the node that is used to watch and locate its users.
+    ///
+    /// That node may have become unreachable, or may no longer hold the slot's shard. If so, this
+    /// function chooses a reachable node that holds the shard. If there is none, nothing changes.
     fn choose_homes(&mut self) {
         let usable = self.links.iter().filter(|(_, link)| link.is_usable());
         let usable: Vec<NodeId> = usable.map(|(node, _)| *node).collect();

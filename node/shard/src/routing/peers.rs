@@ -279,8 +279,9 @@ impl PeerClient {
     }
 }
 
-/// Converts the response to a forwarded command. An error is reported as definite only if the
-/// command was certainly not proposed.
+/// Decodes a peer's response to a command that this node forwarded. If the call failed but the
+/// command may still have been proposed, the error is `ProposeError::Unknown`. Any other error
+/// means that the command was certainly not proposed.
 fn decode_forward_result(response: Result<Bytes, PeerError>) -> Result<Bytes, ProposeError> {
     let bytes = match response {
         Ok(bytes) => bytes,

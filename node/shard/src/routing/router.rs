@@ -135,8 +135,9 @@ pub trait RouterBackend: Send + Sync + 'static {
         self.submit(slot, command)
     }
 
-    /// Submits `receipts` as one command. They all belonged to the same shard when the caller
-    /// grouped them.
+    /// Submits a batch of receipts that all belonged to one shard when the caller grouped them.
+    /// The real backend proposes the batch as one command. This default implementation submits
+    /// each receipt separately.
     fn submit_receipts(&self, receipts: Vec<(ConversationId, chat::Command)>) -> ReceiptResults {
         let submit = |(id, command): (ConversationId, _)| {
             self.submit(id.slot(), proto::encode_conversation_command(id, &command))

@@ -56,8 +56,9 @@ const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(300);
 pub(super) struct JobResult {
     pub(super) user: UserId,
     pub(super) retries: UserRetries,
-    /// The follow-up jobs to schedule, for the registrations' remaining work and for the end of the
-    /// grace period. Apart from these jobs, only a new event makes the pusher check the user again.
+    /// The follow-up jobs to schedule. A job needs a follow-up if a push registration has work
+    /// left, such as a retry, or if pending messages must first wait for the grace period to end.
+    /// Apart from these jobs, only a new event makes the pusher check the user again.
     pub(super) next: Vec<NextRun>,
     /// The channels with pending posts, each of which needs a job of its own.
     pub(super) channels: Vec<ConversationId>,

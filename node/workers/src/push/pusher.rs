@@ -398,9 +398,10 @@ impl Pusher {
             }
         }
         self.keep_retries(user.clone(), retries);
-        // The channel checks that were deferred during this job have already waited for their grace
-        // period, so they may start at once. Only the first one starts a job. The others find that
-        // job running, and are deferred again.
+        // A user has only one job at a time, so channel checks that became due during this job were
+        // deferred. Their grace period has already passed, so they need not wait again. If
+        // `may_start` is true, the first check starts a job, and the others are deferred again
+        // until that job ends. Otherwise they all go back into the queue.
         let may_start = !has_deferred_job && self.channel_jobs.len() < CHANNEL_JOBS_MAX;
         for channel in self.deferred_channels.remove(&user).unwrap_or_default() {
             let check = MemberCheck { user: user.clone(), channel };

@@ -114,9 +114,10 @@ impl Tree {
     /// Confirms one lost range (step 3 in the module docs). Returns false if all are already
     /// confirmed.
     ///
-    /// Reading the range's partitions may take long, so new batches can still be written meanwhile.
-    /// That is safe because a batch changes a partition's rows and its summary in the same way, and
-    /// so does not affect the difference between them.
+    /// This reads each partition in the range and compares its rows with its recorded summary (row
+    /// count, bytes and checksum). Reading may take long, so it does not block new batches. That is
+    /// safe: a batch updates both the rows and the summary, so the comparison has the same result
+    /// before and after the batch.
     fn confirm_one_loss(&self) -> Result<bool, StoreError> {
         let _repairing = self.repair_lock.lock();
         let manifest = self.current();

@@ -15,7 +15,8 @@ use crate::network::{MS, SECOND, Time};
 const POLL_INTERVAL: Time = 300 * MS;
 /// After this time, a request to a node that has crashed or is paused is given up.
 const REQUEST_TIMEOUT: Time = 4 * SECOND;
-/// The time allowed for reading the remaining changes from a drained cluster.
+/// After the workload has stopped and every message is delivered, the clients have this long to
+/// read the remaining changes to their conversation lists.
 const CATCH_UP_TIMEOUT: Time = 60 * SECOND;
 /// The fields of an entry that the workload changes.
 const COMPARED_FIELDS: [&str; 5] =

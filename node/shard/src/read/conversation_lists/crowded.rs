@@ -72,9 +72,12 @@ struct Notice {
     /// The count may be too high. It counts a shard event that is also emitted for another reason,
     /// namely when the shard stores a summary in which a device is behind.
     additions: usize,
-    /// When to make the list's idle entries dormant. It is set if a request has found the list
-    /// crowded, and is the earliest time at which the conversations that the request saw can count
-    /// as idle.
+    /// When to make the list's idle entries dormant. It is `None` until a request finds the list
+    /// crowded.
+    ///
+    /// The value is the time of that request plus the list's idle time (`idle_time_with`). By then,
+    /// the conversations that have not changed since the request count as idle. If several requests
+    /// find the list crowded, the earliest value is kept.
     due_after_request: Option<Instant>,
 }
 

@@ -209,8 +209,11 @@ pub(super) struct ListWindow {
     /// During an upgrade from version 0.2, the slots whose active conversations are unknown.
     #[serde(skip)]
     pub(super) unavailable: Vec<Range<u16>>,
-    /// The recency at which the request must read conversations, so that their state is at least as
-    /// new as the summaries in the list. `None` for a short list, which was read in full.
+    /// How up to date the request's later reads of conversations must be.
+    ///
+    /// A long list may hold a conversation summary that was stored after the request began. The
+    /// later reads must not return a state that is older than that summary. This is `None` for a
+    /// short list, which was read in full.
     #[serde(skip)]
     after_summaries: Option<Recency>,
 }

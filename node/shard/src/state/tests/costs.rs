@@ -292,7 +292,8 @@ fn send_in_team(from: &str, device: u64, id: &str) -> Command {
     Command::Conversation { id: team(), command }
 }
 
-/// Returns a shard whose group has alice and `others` members, who have received her message.
+/// Returns a shard with one group, whose members are alice and `others` more users. Alice has sent
+/// one message, and every other member has confirmed receiving it.
 fn confirmed_group(others: u64) -> (TestShard, Arc<CountingTables>) {
     let tables = Arc::new(CountingTables::default());
     let mut shard = TestShard::open(tables.clone());
