@@ -236,8 +236,8 @@ export interface Message {
    */
   unapprovedDevice?: boolean | undefined
   /**
-   * @internal The device that signed the message. Absent if this device sent the message, or if a
-   * client older than 0.3 decrypted it.
+   * @internal The device that signed the message. Absent if this device sent the message, or if the
+   * signer was not recorded when the message was decrypted.
    */
   signer?: Signer | undefined
   /** @internal The device that signed the edit whose text the message now shows. */

@@ -21,7 +21,6 @@ import {
   markRewritten,
   type EncryptionRequest,
 } from './keys/store.js'
-import { convertOldKeys } from './keys/version-0.2.js'
 import {
   completeEdit,
   deleteUpTo,
@@ -51,6 +50,7 @@ import {
   refreshConversation,
   withStoredMessages,
 } from './message-store.js'
+import { markMigrated, migrateStore } from './migration/store.js'
 import { unreadableRanges } from './receipts.js'
 import {
   keepEarlyChange,
@@ -154,7 +154,6 @@ export class Store {
   readonly #run: RunTransaction = (mode, body) =>
     this.storage.transaction(mode, (tx) => body(openTables(tx)))
   readonly #recent = new RecentChanges()
-  #isIndexed = false
   readonly backup = new BackupStore(this.#run)
   readonly keys = new KeyStore(this.#run)
   readonly profiles = new ProfileStore(this.#run)
@@ -165,16 +164,9 @@ export class Store {
     this.storage.close()
   }
 
-  /** Converts what an earlier version has stored about encryption. Call it before anything else. */
-  async upgrade(): Promise<void> {
-    const oldOwner = async (tx: Tables) =>
-      (await tx.meta.get('keysConverted')) ? undefined : tx.meta.get('owner')
-    if (!(await this.#run('read', oldOwner))) return
-    await this.#run('durable', async (tx) => {
-      const me = await oldOwner(tx)
-      if (me) await convertOldKeys(tx, me)
-      await tx.meta.put('keysConverted', true)
-    })
+  /** Converts what an earlier release has stored. Call it before anything else. */
+  upgrade(): Promise<void> {
+    return migrateStore(this.storage)
   }
 
   session(): Promise<Session | undefined> {
@@ -211,8 +203,7 @@ export class Store {
       if ((await tx.meta.get('owner')) === session.user) await adoptOutbox(tx)
       else {
         await tx.clear()
-        await tx.meta.put('listIndexed', true)
-        await tx.meta.put('keysConverted', true)
+        await markMigrated(tx)
       }
       // A new session is a new device, and the cluster reports no list changes from before a device
       // existed. Clear the list's token, so that the list is loaded again. The new device also has
@@ -274,7 +265,7 @@ export class Store {
    * that is earlier.
    */
   listWindow({ filter, limit, since, pinned }: ListQuery & { since: number; pinned?: ListQuery }) {
-    return this.#readIndex(async (tx) => {
+    return this.#run('read', async (tx) => {
       const list = await readState(tx)
       const floor = isLoaded(list) ? Math.min(since, cursorOf(list, filter).floor) : 0
       const [rows, pinnedRows, outbox] = await Promise.all([
@@ -288,35 +279,17 @@ export class Store {
 
   /** Returns the stored conversations that have unread messages, newest first. */
   unreadConversations(): Promise<Conversation[]> {
-    return this.#readIndex((tx) => readMatching(tx, { unread: true }, 0))
+    return this.#run('read', (tx) => readMatching(tx, { unread: true }, 0))
   }
 
   /** Returns the groups with the shortest retention periods. */
   expiringGroups(): Promise<Conversation[]> {
-    return this.#readIndex((tx) => readIndexed(tx, [EXPIRING], EXPIRING_MAX))
+    return this.#run('read', (tx) => readIndexed(tx, [EXPIRING], EXPIRING_MAX))
   }
 
   /** Returns the conversations in which the user has read more than the cluster is known to have stored. */
   unconfirmedReads(): Promise<Conversation[]> {
-    return this.#readIndex((tx) => readIndexed(tx, [UNCONFIRMED]))
-  }
-
-  /**
-   * Runs a read that needs the list index. A store of version 0.1 has no index, so it is built
-   * first.
-   */
-  async #readIndex<T>(body: (tx: Tables) => Promise<T>): Promise<T> {
-    const isLegacy = async (tx: Tables) =>
-      !(await tx.meta.get('listIndexed')) && (await tx.meta.get('owner')) !== undefined
-    if (!this.#isIndexed && (await this.#run('read', isLegacy))) {
-      await this.#run('write', async (tx) => {
-        if (!(await isLegacy(tx))) return
-        await tx.conversations.reindex()
-        await tx.meta.put('listIndexed', true)
-      })
-    }
-    this.#isIndexed = true
-    return this.#run('read', body)
+    return this.#run('read', (tx) => readIndexed(tx, [UNCONFIRMED]))
   }
 
   /**
@@ -324,7 +297,7 @@ export class Store {
    * messages, which the cluster cannot count.
    */
   unreadTotal(): Promise<UnreadTotal | undefined> {
-    return this.#readIndex(async (tx) => {
+    return this.#run('read', async (tx) => {
       const total = await tx.meta.get('unreadTotal')
       if (!total) return undefined
       const rows = await readIndexed(tx, [ENCRYPTED_MENTIONS])

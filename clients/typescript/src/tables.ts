@@ -14,10 +14,11 @@ import {
   type ConversationKeys,
   type EncryptionRequest,
 } from './keys/store.js'
-import type { OldKeys } from './keys/version-0.2.js'
 import { indexKeys, type IndexEntry } from './list/keys.js'
 import type { ListState } from './list/state.js'
 import type { EntryEdit } from './list/edits.js'
+import type { MigrationMeta } from './migration/formats.js'
+import { markBounded, readBounded, withMentionCount } from './migration/rows.js'
 import type { ProfileRow } from './profiles/store.js'
 import {
   wasEncrypted,
@@ -107,7 +108,7 @@ export interface MetaLists {
 }
 
 /** The rows of the table `meta`. */
-interface Meta extends MetaLists {
+interface Meta extends MetaLists, MigrationMeta {
   session: Session
   /** The user whose data is stored. */
   owner: string
@@ -117,10 +118,6 @@ interface Meta extends MetaLists {
   place: number
   encryptionRequests: EncryptionRequest[]
   list: ListState
-  /** Set by version 0.1 once it had stored the whole conversation list. */
-  listSynced: boolean
-  /** Whether the conversations that version 0.1 stored have been added to the table `listIndex`. */
-  listIndexed: boolean
   /**
    * The list position at which the scan for encrypted conversations continues. It is null once the
    * scan has finished.
@@ -146,15 +143,6 @@ interface Meta extends MetaLists {
   identityUploads: number
   /** The user has had an encrypted conversation. */
   hasEncrypted: boolean
-  /** Whether the rows of version 0.2 have been removed from the tables `keys` and `contacts`. */
-  keysConverted: boolean
-  /**
-   * The contents of the `keys` and `contacts` rows of version 0.2, kept until the encryption module
-   * has imported them.
-   */
-  oldKeys: OldKeys
-  /** Only version 0.2 wrote this row. */
-  approval: unknown
   /** The ids of the backup's damaged entries, so that each is counted once. */
   damagedEntries: string[]
 }
@@ -190,8 +178,7 @@ export function cacheKey(uri: string): string {
 }
 
 function boundPreview(row: Conversation): Conversation {
-  // Version 0.1 did not count mentions.
-  const counted = { ...row, mentions: row.mentions ?? 0 }
+  const counted = withMentionCount(row)
   const { lastMessage } = row
   if (!lastMessage) return counted
   // Do not use a plaintext message as the preview of an encrypted conversation. A node can forge
@@ -201,10 +188,8 @@ function boundPreview(row: Conversation): Conversation {
 }
 
 /**
- * Opens a table. `bound` enforces the limits on the content that a sender can put into a row.
- *
- * `bound` is applied when a row is written, and the row is then stored with the field `isBounded`.
- * A row of version 0.1 lacks that field, so `bound` is applied whenever such a row is read.
+ * Opens a table. `bound` enforces the limits on the content that a sender can put into a row, and
+ * is applied when the row is written.
  */
 function openTable<Row>(
   tx: PreloadingTransaction,
@@ -212,12 +197,9 @@ function openTable<Row>(
   keyOfRow: (row: Row) => string,
   bound?: (row: Row) => Row,
 ) {
-  const toStored = (row: Row) => (bound ? { ...bound(row), isBounded: true } : row)
-  const fromStored = (stored: unknown): Row => {
-    if (!bound || !stored) return stored as Row
-    const { isBounded, ...row } = stored as { isBounded?: true }
-    return isBounded ? (row as Row) : bound(row as Row)
-  }
+  const toStored = (row: Row) => (bound ? markBounded(bound(row)) : row)
+  const fromStored = (stored: unknown) =>
+    bound && stored ? readBounded(stored, bound) : (stored as Row)
   const getAll = async (range = ALL_KEYS, limit?: number) =>
     (await tx.scan(name, range, limit)).map(fromStored)
   return {
@@ -281,9 +263,6 @@ function openConversations(tx: PreloadingTransaction, mark: MarkMessage) {
     if (!known.has(id)) known.set(id, indexKeys(row))
     return row?.lastMessage?.encryption ? { ...row, lastMessage: await mark(row.lastMessage) } : row
   }
-  const addKeys = async ({ id, at }: Conversation, keys: string[]) => {
-    for (const key of keys) await tx.put('listIndex', key, { id, at } satisfies IndexEntry)
-  }
   return {
     get,
     getAll: table.getAll,
@@ -293,19 +272,13 @@ function openConversations(tx: PreloadingTransaction, mark: MarkMessage) {
       const keys = indexKeys(row)
       known.set(row.id, keys)
       for (const key of old) if (!keys.includes(key)) await tx.delete('listIndex', key)
-      await addKeys(
-        row,
-        keys.filter((key) => !old.includes(key)),
-      )
+      const entry: IndexEntry = { id: row.id, at: row.at }
+      for (const key of keys) if (!old.includes(key)) await tx.put('listIndex', key, entry)
       await table.put(row)
     },
     /** Returns the index entries of a range; with `limit`, only those with the highest keys. */
     index: (range: KeyRange, limit?: number) =>
       tx.scan('listIndex', range, limit) as Promise<IndexEntry[]>,
-    /** Indexes the rows that were stored without an index. */
-    async reindex(): Promise<void> {
-      for (const row of await table.getAll()) await addKeys(row, indexKeys(row))
-    },
   }
 }
 

@@ -541,8 +541,8 @@ export interface MemberVerification {
    * - `unapproved`: the user is verified, but has a device that they have not approved. Either that
    *   device is in this conversation, which pauses sending, or the warning about it has not been
    *   dismissed.
-   * - `changed`: the user's identity has changed since they were verified, or they were verified
-   *   with version 0.1. This pauses sending too.
+   * - `changed`: the user's identity has changed since they were verified, or the verification
+   *   names no identity. This pauses sending too.
    */
   state: 'unverified' | 'verified' | 'unapproved' | 'changed'
   devices: string[]

@@ -11,11 +11,6 @@ import type { Position, Tables } from '../tables.js'
 /** The cluster's limit on the length of an entry's id. */
 const ENTRY_ID_BYTES_MAX = 160
 export const IDENTITY_PREFIX = 'i/'
-/**
- * The prefix of the entries in which version 0.1 backed up verifications. They are only read, never
- * written.
- */
-export const LEGACY_CONTACT_PREFIX = 'v/'
 
 /** The keys that a device derives from a recovery key and stores. `key` is the AES-256-GCM key. */
 export interface BackupKeys {

@@ -6,11 +6,11 @@
 import { localProblem, SynodError } from '../errors.js'
 import type { CallKeys } from '../keys/calls.js'
 import type { BackupEntry } from '../keys/module-types.js'
+import { OLD_CONTACT_PREFIX } from '../migration/formats.js'
 import { ALL_KEYS, keyOf } from '../tables.js'
 import { BackupApi, BATCH_ENTRIES_MAX, type BackupRest, type EntryPage } from './api.js'
 import {
   IDENTITY_PREFIX,
-  LEGACY_CONTACT_PREFIX,
   messageEntryId,
   parseMessageEntryId,
   type ActiveBackup,
@@ -210,7 +210,7 @@ export class BackupSync {
    * this device does not overwrite a newer version in the backup with its older one.
    */
   async #check(keys: BackupKeys): Promise<void> {
-    for (const prefix of [IDENTITY_PREFIX, LEGACY_CONTACT_PREFIX]) {
+    for (const prefix of [IDENTITY_PREFIX, OLD_CONTACT_PREFIX]) {
       for (let after: string | null = ''; after !== null && !this.#isStopped;) {
         const page = checkKeyId(await this.#api.entries(prefix, after), keys)
         const damaged = await this.call('mergeIdentities', keys, page.entries)

@@ -3,7 +3,7 @@
 
 import assert from 'node:assert/strict'
 import { createCipheriv } from 'node:crypto'
-import { identityEntryId, LEGACY_CONTACT_PREFIX, messageEntryId } from '../backup/queue.js'
+import { identityEntryId, messageEntryId } from '../backup/queue.js'
 import { FrameSplitter, withLengthPrefix } from '../connection.js'
 import { SynodError } from '../errors.js'
 import { sniffType } from '../files/content-type.js'
@@ -12,6 +12,7 @@ import { completeWebm } from '../files/webm.js'
 import * as pb from '../generated/frames_pb.js'
 import { decryptSegment } from '../keys/file.js'
 import { openDevice, type Device } from '../keys/module.js'
+import { OLD_CONTACT_PREFIX } from '../migration/formats.js'
 import { mentionAt } from '../mentions.js'
 import { shareUnchanged } from '../observable.js'
 import { parsePush } from '../push.js'
@@ -151,7 +152,7 @@ export const backupEntries: FuzzTarget<{ id: string; bytes: Uint8Array }> = {
   generate(random) {
     const [id, schema] = random.pick([
       [identityEntryId('mallory'), pb.BackedUpIdentitySchema],
-      [`${LEGACY_CONTACT_PREFIX}mallory`, pb.BackedUpContactSchema],
+      [`${OLD_CONTACT_PREFIX}mallory`, pb.BackedUpContactSchema],
       [messageEntryId({ conversation, seq: 1 }), pb.BackedUpMessageSchema],
       [messageEntryId({ conversation, seq: 2 }), pb.BackedUpMessageSchema],
     ] as const)

@@ -3,6 +3,7 @@
 
 import type { SynodError } from '../errors.js'
 import type { ConversationId } from '../ids.js'
+import { importOldKeys } from '../migration/key-import.js'
 import type { BatchResult, Caller, DeviceMethods } from './module-types.js'
 import { openDevice, type Device } from './module.js'
 import type { KeyStore } from './store.js'
@@ -137,8 +138,8 @@ export class Keyring {
   }
 
   /**
-   * Starts a batch. Returns true if the encryption module has just imported the keys that version
-   * 0.2 stored.
+   * Starts a batch. Returns true if the encryption module has just imported the keys that the
+   * store's migration left for it.
    *
    * `use` is a callback that must load the secrets of the given conversation into the module.
    */
@@ -147,11 +148,7 @@ export class Keyring {
     const old = this.#isPrepared ? undefined : this.stored.old
     if (!this.#isPrepared) for (const id of await this.call('unfinished')) await use(id)
     this.#isPrepared = true
-    if (old) await this.call('importTrust', old.trust)
-    for (const [id, conversation] of old?.conversations ?? []) {
-      await use(id)
-      await this.call('importConversation', id, conversation)
-    }
+    if (old) await importOldKeys(old, this.call, use)
     // Continue a review that is in progress. This must come before any call that could restart the
     // review.
     const review = this.#last?.review

@@ -7,10 +7,10 @@
 import type { BackupKeys } from '../backup/queue.js'
 import type { Problem } from '../errors.js'
 import type { ConversationId, Peer } from '../ids.js'
+import type { ImportMethods } from '../migration/formats.js'
 import type { EncryptedPayload, Message, NewDevice, Signer } from '../records.js'
 import type { IdentityStatus, MemberVerification } from '../types.js'
 import type { DeviceListing, KeyRequest, KeyResponse } from './requests.js'
-import type { OldConversation, OldTrust } from './version-0.2.js'
 
 /**
  * A stored secret. `conversation` is empty if the secret belongs to the device as a whole. `name`
@@ -164,12 +164,10 @@ export interface UserCalls {
   mergeIdentities(keys: BackupKeys, entries: BackupEntry[]): string[]
 }
 
-export interface DeviceMethods extends UserCalls {
+export interface DeviceMethods extends UserCalls, ImportMethods {
   /** Returns the conversations that must be loaded before any other call. */
   unfinished(): ConversationId[]
   load(id: ConversationId, secrets: Secret[]): void
-  importTrust(old: OldTrust): void
-  importConversation(id: ConversationId, old: OldConversation): void
   renewPackage(unixTime: number): void
   noteEncrypted(now: number, id: ConversationId, peer: Peer): void
   requireEncryption(id: ConversationId, peer: Peer): void

@@ -7,12 +7,13 @@
 
 import { localProblem, type Problem } from '../errors.js'
 import type { ConversationId, Peer } from '../ids.js'
+import type { OldKeys } from '../migration/formats.js'
+import { deleteOldKeys, deleteOldSigner, readOldKeys } from '../migration/key-import.js'
 import type { Conversation, Message, Reaction, Signer } from '../records.js'
 import { ALL_KEYS, CHUNK_ROWS, type RunTransaction, type Tables } from '../tables.js'
 import type { IdentityStatus, MemberVerification, Verifications } from '../types.js'
 import { lowerBoundary } from './boundary.js'
 import type { ConversationStatus, Secret, SecretChange, TrustSummary } from './module-types.js'
-import type { OldKeys } from './version-0.2.js'
 
 /**
  * The name prefix of the secrets that mark a message as shown. Unlike a conversation's other
@@ -75,7 +76,7 @@ export interface KeysUpdate {
    * the store.
    */
   handled: EncryptionRequest[]
-  /** Whether the module has imported the keys that version 0.2 stored. */
+  /** Whether the module has imported the keys that the store's migration left for it. */
   isImported: boolean
 }
 
@@ -131,7 +132,7 @@ export class KeyStore {
   start(): Promise<{ secrets: Secret[]; old: OldKeys | undefined; hasEncrypted: boolean }> {
     return this.run('read', async (tx) => ({
       secrets: await readSecrets(tx, ''),
-      old: await tx.meta.get('oldKeys'),
+      old: await readOldKeys(tx),
       hasEncrypted: (await tx.meta.get('hasEncrypted')) ?? false,
     }))
   }
@@ -153,7 +154,7 @@ export class KeyStore {
   /**
    * Returns the pending requests to turn encryption on.
    *
-   * Call this after `Store.outbox`, not before. The user may request encryption and then queue a
+   * Call this after `OutboxStore.all`, not before. The user may request encryption and then queue a
    * message. Reading the outbox first ensures that the caller never sees such a message without
    * also seeing the request.
    */
@@ -229,7 +230,7 @@ export async function applyKeys(tx: Tables, me: string, update: KeysUpdate): Pro
     const row = await tx.conversations.get(id)
     if (row && !row.encrypted) await tx.conversations.put({ ...row, encrypted: true })
   }
-  if (update.isImported) await tx.meta.delete('oldKeys')
+  if (update.isImported) await deleteOldKeys(tx)
   if (update.trust) await saveTrust(tx, me, update.trust)
   if (update.statuses.length + update.handled.length === 0) return
   const isHandled = (request: EncryptionRequest) =>
@@ -295,6 +296,5 @@ export async function adoptKeys(tx: Tables): Promise<void> {
     if (row.state === 'plaintext') await tx.keys.delete(row.id)
     if (row.state === 'joined') await tx.keys.put({ ...row, state: 'outside', members: [] })
   })
-  const old = await tx.meta.get('oldKeys')
-  if (old) await tx.meta.put('oldKeys', { ...old, trust: { ...old.trust, signer: undefined } })
+  await deleteOldSigner(tx)
 }

@@ -50,22 +50,10 @@ export interface ListState {
 }
 
 const START: ListCursor = { after: '', floor: Number.MAX_SAFE_INTEGER, pages: 0 }
-const END: ListCursor = { after: null, floor: 0, pages: 0 }
 
-/**
- * Returns the initial list state for a store that has no such state yet.
- *
- * `hasWholeList` is for a store of version 0.1, which held the whole list. That list is shown until
- * the first page arrives.
- */
-export function initialState(hasWholeList: boolean): ListState {
-  return {
-    generation: 0,
-    token: '',
-    cursors: hasWholeList ? { '': END } : {},
-    missing: [],
-    absent: [],
-  }
+/** Returns the state of a list of which nothing has been fetched. */
+export function initialState(): ListState {
+  return { generation: 0, token: '', cursors: {}, missing: [], absent: [] }
 }
 
 /** Whether a first page has ever been stored. */

@@ -38,7 +38,7 @@ export interface MergedEntry {
 }
 
 export async function readState(tx: Tables): Promise<ListState> {
-  return (await tx.meta.get('list')) ?? initialState((await tx.meta.get('listSynced')) ?? false)
+  return (await tx.meta.get('list')) ?? initialState()
 }
 
 /**
@@ -89,7 +89,7 @@ function advanceState(
   entries: Conversation[],
   { page, token, removed = [], unavailable = [], absent }: ListContext,
 ): ListState {
-  const list = page?.isFirst ? { ...initialState(false), generation: old.generation + 1 } : old
+  const list = page?.isFirst ? { ...initialState(), generation: old.generation + 1 } : old
   const answered = new Set([...entries.map(({ id }) => id), ...removed, absent?.id])
   const missing = [...new Set([...list.missing, ...unavailable])].filter((id) => !answered.has(id))
   const cursors = { ...list.cursors }

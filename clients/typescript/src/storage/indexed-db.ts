@@ -1,6 +1,7 @@
 // Storage in a browser's IndexedDB, with one object store for each table.
 
 import { openDB, unwrap, type IDBPDatabase, type IDBPTransaction } from 'idb'
+import { migrateSchema } from '../migration/indexed-db.js'
 import { TABLES, type ClientStorage, type KeyRange, type Transaction } from './storage.js'
 
 /**
@@ -15,8 +16,6 @@ const RARELY_REACHED_LIMIT = 1_000
  * every release must survive the upgrade (see frozen.test.ts).
  */
 const SCHEMA_VERSION = 7
-/** The schema version of release 0.1. Data with an older schema is discarded. */
-const FIRST_RELEASED_VERSION = 5
 
 /**
  * A promise that is pending while the browser has frozen the page. In a frozen page, Chromium
@@ -48,12 +47,7 @@ export function indexedDbStorage(name: string): ClientStorage {
   }
   const open = () =>
     openDB(name, SCHEMA_VERSION, {
-      upgrade(db, oldVersion) {
-        if (oldVersion < FIRST_RELEASED_VERSION)
-          for (const table of [...db.objectStoreNames]) db.deleteObjectStore(table)
-        for (const table of TABLES)
-          if (!db.objectStoreNames.contains(table)) db.createObjectStore(table)
-      },
+      upgrade: migrateSchema,
       blocking: close, // A newer page needs to upgrade the schema.
       terminated: close,
     })

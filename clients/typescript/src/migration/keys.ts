@@ -8,42 +8,10 @@
 import { unqueuePut } from '../backup/queue.js'
 import { fromHex, type ConversationId, type Peer } from '../ids.js'
 import { ALL_KEYS, type Tables } from '../tables.js'
-import type { ConversationKeys } from './store.js'
+import type { OldDevice, OldKeys, OldTrust } from './formats.js'
 
 /** An Ed25519 key in PKCS #8 ends with its seed (RFC 8410, 7). */
 const SEED_BYTES = 32
-
-/** Keys are in hexadecimal. */
-interface OldDevice {
-  user: string
-  device: string
-  key: string
-}
-
-export interface OldTrust {
-  signer: { seed: Uint8Array; public: Uint8Array } | undefined
-  contacts: {
-    user: string
-    publicKey: Uint8Array
-    privateKey: Uint8Array
-    changedAt: number
-    outdated: boolean
-  }[]
-  approved: OldDevice[]
-  warnings: OldDevice[]
-}
-
-export interface OldConversation {
-  peer: Peer | undefined
-  encryptedFrom: number
-  processedSeq: number
-  knownKeys: string[]
-}
-
-export interface OldKeys {
-  trust: OldTrust
-  conversations: [ConversationId, OldConversation][]
-}
 
 interface StoredGroup {
   id: ConversationId
@@ -113,7 +81,7 @@ async function convertGroup(tx: Tables, { id, signer, note }: StoredGroup, old: 
   const isEncrypted =
     standing === 'inside' || standing === 'outside' || sealedFrom > 0 || knownKeys.length > 0
   if (!isEncrypted && standing !== 'open') return tx.keys.delete(id)
-  const state: ConversationKeys['state'] = isEncrypted ? 'outside' : 'plaintext'
+  const state = isEncrypted ? 'outside' : 'plaintext'
   await tx.keys.put({ id, state, encryptedFrom: sealedFrom, members: [] })
   if (!isEncrypted) return
   const row = await tx.conversations.get(id)
