@@ -18,7 +18,13 @@ const CUT_MARKS = `${MARKS.slice(0, 31)}\ufffd`
 
 async function signedIn(storage = memoryStorage()): Promise<Store> {
   const store = new Store(storage)
-  await store.signIn({ user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: Infinity })
+  await store.account.signIn({
+    user: 'alice',
+    device: '1',
+    access: 'a',
+    refresh: 'r',
+    renewAt: Infinity,
+  })
   return store
 }
 
@@ -88,8 +94,8 @@ test('a message that was stored without bounds is bounded when it is read', asyn
     })
   })
   const bounded = { ...message, text: CUT_MARKS, uris: [CUT_MARKS], custom: undefined }
-  expect(await store.latestMessages(conversation, 1)).toEqual([bounded])
-  expect((await store.conversations())[0]?.lastMessage).toEqual(bounded)
+  expect(await store.history.latest(conversation, 1)).toEqual([bounded])
+  expect((await store.conversations.all())[0]?.lastMessage).toEqual(bounded)
 })
 
 test('a timeline has only the newest changes', async () => {
@@ -107,7 +113,9 @@ test('a timeline has only the newest changes', async () => {
     'alice',
     '1',
   )
-  expect((await store.window(conversation, Infinity, () => 50)).changes[0]?.number).toBe(201)
+  expect((await store.history.window(conversation, Infinity, () => 50)).changes[0]?.number).toBe(
+    201,
+  )
 })
 
 test('a response without an end fails', async () => {

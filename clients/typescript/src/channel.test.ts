@@ -126,7 +126,7 @@ class Device {
   }
 
   async post(id: string): Promise<void> {
-    await this.store.enqueue({
+    await this.store.outbox.enqueue({
       id,
       conversation: ID,
       peer: news,
@@ -139,13 +139,13 @@ class Device {
   }
 
   async reloadOutbox(): Promise<void> {
-    await this.handle({ kind: 'outbox', ...(await this.store.outbox()) })
+    await this.handle({ kind: 'outbox', ...(await this.store.outbox.all()) })
   }
   async row(): Promise<Conversation> {
-    return (await this.store.conversation(ID))!
+    return (await this.store.conversations.get(ID))!
   }
   async texts(): Promise<string[]> {
-    return (await this.store.latestMessages(ID, 1_000)).map(({ text }) => text)
+    return (await this.store.history.latest(ID, 1_000)).map(({ text }) => text)
   }
 }
 
@@ -208,7 +208,7 @@ describe('heads', () => {
 
   test('a timeline loads the newest page, pages back, and fills a gap', async () => {
     const device = await new Device().connect(120)
-    await device.store.mergeList([listed({ last: 120 })])
+    await device.store.list.merge([listed({ last: 120 })])
     const log = messages(1, 120)
     const view = openTimeline(device, log)
     expect((await view.load()).messages.map(({ seq }) => seq)).toEqual(range(71, 120))
@@ -269,11 +269,11 @@ describe('heads', () => {
   test('the preview follows changes, and an older list does not undo them', async () => {
     const device = await new Device().connect(2)
     const list = [listed({ last: 2, lastMessage: message(2) })]
-    await device.store.mergeList(list)
+    await device.store.list.merge(list)
     await device.change(1, { kind: 'deleted', seq: 2 })
     expect((await device.row()).lastMessage).toMatchObject({ deleted: true })
     await device.head(2, 2)
-    await device.store.mergeList(list)
+    await device.store.list.merge(list)
     expect([await device.texts(), (await device.row()).lastMessage]).toEqual([[], undefined])
   })
 
@@ -281,9 +281,9 @@ describe('heads', () => {
     const device = new Device()
     device.now = 1_000_000
     await device.connect(0)
-    await device.store.mergeList([], { absent: { id: ID, at: device.now + 1_000 } })
+    await device.store.list.merge([], { absent: { id: ID, at: device.now + 1_000 } })
     expect((await device.row()).left).toBe(false)
-    await device.store.mergeList([], { absent: { id: ID, at: device.now + 100_000 } })
+    await device.store.list.merge([], { absent: { id: ID, at: device.now + 100_000 } })
     expect((await device.row()).left).toBe(true)
   })
 
@@ -379,12 +379,16 @@ describe('posting', () => {
       tag: device.take('send').at(-1)!.tag,
       stored: { seq: 1, at: 0, order: 1 },
     })
-    expect([await device.texts(), (await device.store.outbox()).messages]).toEqual([[], []])
+    expect([await device.texts(), (await device.store.outbox.all()).messages]).toEqual([[], []])
   })
 
   test('posting_not_allowed fails the post for good', async () => {
     const device = await new Device().connect(0)
-    await device.store.saveRole(ID, { role: 'admin', name: 'News', memberCount: 2 }, 0)
+    await device.store.conversations.saveRole(
+      ID,
+      { role: 'admin', name: 'News', memberCount: 2 },
+      0,
+    )
     await device.post('mine')
     await device.receive({
       type: 'sent',
@@ -394,7 +398,7 @@ describe('posting', () => {
     await device.reloadOutbox()
     await device.connect(0)
     expect(device.take('send')).toEqual([])
-    expect([(await device.store.outbox()).messages, await device.row()]).toMatchObject([
+    expect([(await device.store.outbox.all()).messages, await device.row()]).toMatchObject([
       [{ failed: { code: 'posting_not_allowed' } }],
       { canPost: false },
     ])
@@ -406,8 +410,13 @@ describe('posting', () => {
     await device.change(1, { kind: 'role', member: 'alice', role: 1 })
     expect((await device.row()).canPost).toBe(false)
     const posting = 'members'
-    if (source === 'entry') await device.store.addGroup(listed({ posting }))
-    else await device.store.saveRole(ID, { role: 'member', name: '', memberCount: 2, posting }, 0)
+    if (source === 'entry') await device.store.conversations.addGroup(listed({ posting }))
+    else
+      await device.store.conversations.saveRole(
+        ID,
+        { role: 'member', name: '', memberCount: 2, posting },
+        0,
+      )
     expect((await device.row()).canPost).toBe(true)
 
     const reloaded = await new Device(device.storage).connect(3, 2)
@@ -419,7 +428,11 @@ describe('posting', () => {
     const device = await new Device().connect(0)
     expect(needsRole(await device.row())).toBe(true)
     await device.change(1, { kind: 'role', member: 'alice', role: 2 })
-    await device.store.saveRole(ID, { role: 'member', name: 'News', memberCount: 2 }, 0)
+    await device.store.conversations.saveRole(
+      ID,
+      { role: 'member', name: 'News', memberCount: 2 },
+      0,
+    )
     expect([(await device.row()).canPost, needsRole(await device.row())]).toEqual([true, false])
     await device.head(0, 2)
     expect(needsRole(await device.row())).toBe(true)
@@ -492,7 +505,7 @@ describe('the client', () => {
       })
     })
     const storage = memoryStorage()
-    await new Store(storage).signIn({
+    await new Store(storage).account.signIn({
       user: 'alice',
       device: '0000000000000001',
       access: 'a',

@@ -287,7 +287,7 @@ export class Client {
   static async open(options: ClientOptions): Promise<Client> {
     const client = new Client(options)
     try {
-      await client.#store.upgrade()
+      await client.#store.migrate()
       await client.#rest.start()
       client.#isOpen = true
       await client.#reloadSession()
@@ -354,7 +354,7 @@ export class Client {
 
   /** Signs in with a password, as a new device. Erases the stored data of any other user. */
   async signIn(userId: string, password: string, deviceName = ''): Promise<void> {
-    await this.#store.signIn(await this.#rest.signIn(userId, password, deviceName))
+    await this.#store.account.signIn(await this.#rest.signIn(userId, password, deviceName))
     // Unsent messages exist only in this storage, so ask the browser not to evict it.
     if (canShare()) void navigator.storage?.persist?.()
     this.#tabs.broadcast({ kind: 'session' })
@@ -485,7 +485,7 @@ export class Client {
     if (thread !== undefined && (!Number.isSafeInteger(thread) || thread < 1))
       throw invalid('thread', 'must be the seq of a message')
     const parts = files.map(toOutgoingFile)
-    await this.#store.enqueue(
+    await this.#store.outbox.enqueue(
       {
         id: messageId,
         conversation,
@@ -526,7 +526,7 @@ export class Client {
   ): Promise<Message> {
     const id = this.conversationId(to)
     const messageId = options.messageId ?? generateId()
-    const atStart = await this.#store.conversation(id)
+    const atStart = await this.#store.conversations.get(id)
     const ignore = () => {}
     const answer = new StreamedAnswer({
       show: async (text) => {
@@ -568,8 +568,8 @@ export class Client {
     this.#typing = typing ? { conversation, sentAt: Date.now() } : undefined
     this.#tabs.request({ kind: 'typing', conversation, on: typing })
     if (typing)
-      this.#store
-        .conversation(conversation)
+      this.#store.conversations
+        .get(conversation)
         .then((row) => {
           if (row?.kind === 'channel') throw notInChannel('typing indicators')
         })
@@ -594,7 +594,7 @@ export class Client {
    * ahead of any later `markUnread` call in this tab.
    */
   #removeUnreadMark(conversation: ConversationId): void {
-    this.#store.removeUnreadMark(conversation).then(
+    this.#store.list.removeUnreadMark(conversation).then(
       (wasMarked) => {
         if (!wasMarked) return
         this.#tabs.broadcast({ kind: 'changed', updates: [] })
@@ -650,7 +650,7 @@ export class Client {
    * channel refuses them.
    */
   async #allowsPartials(id: ConversationId, atStart: Conversation | undefined): Promise<boolean> {
-    const row = await this.#store.conversation(id)
+    const row = await this.#store.conversations.get(id)
     return (
       row !== undefined &&
       row.kind !== 'channel' &&
@@ -667,9 +667,9 @@ export class Client {
 
   async #reloadSession(): Promise<void> {
     const [session, owner, { messages }] = await Promise.all([
-      this.#store.session(),
-      this.#store.owner(),
-      this.#store.outbox(),
+      this.#store.account.session(),
+      this.#store.account.owner(),
+      this.#store.outbox.all(),
     ])
     if (this.#closing) return
     const previous = this.#session
@@ -776,8 +776,8 @@ export class Client {
       case 'partial': {
         const { partial } = update
         const [row, latest] = await Promise.all([
-          this.#store.conversation(partial.conversation),
-          this.#store.latestMessages(partial.conversation, PARTIAL_LOOKBACK),
+          this.#store.conversations.get(partial.conversation),
+          this.#store.history.latest(partial.conversation, PARTIAL_LOOKBACK),
         ])
         // Nothing authenticates a partial message, so none is shown in an encrypted conversation.
         if (

@@ -74,7 +74,7 @@ export class Consumer {
     while (this.#isDirty && !this.#isStopped && this.source.userId) {
       this.#isDirty = false
       const { store } = this.source
-      const found = await Promise.all([store.listState(), store.unreadConversations()]).catch(
+      const found = await Promise.all([store.list.state(), store.list.unreadConversations()]).catch(
         (error: unknown) => this.source.report(error),
       )
       if (!found) continue
@@ -136,10 +136,11 @@ export class Consumer {
   /** Handles a conversation's unread messages. Returns false if it has to be tried again. */
   async #drain(id: ConversationId): Promise<boolean> {
     const { store, userId } = this.source
-    if (!this.#fetched.has(id) || !(await store.conversation(id))?.listed) await this.fetchEntry(id)
+    if (!this.#fetched.has(id) || !(await store.conversations.get(id))?.listed)
+      await this.fetchEntry(id)
     if (this.#fetched.size >= FETCHED_MAX) this.#fetched.clear()
     this.#fetched.add(id)
-    const row = await store.conversation(id)
+    const row = await store.conversations.get(id)
     // Stop if the user has left. If the conversation is not in the list yet, try again later,
     // because its first message can arrive before its list entry.
     if (row?.left) return true
@@ -194,7 +195,7 @@ export class Consumer {
     }
     if (this.#isStopped) return true
     this.#advance(id, snapshot.conversation.last)
-    await store.evict(id, snapshot.conversation.last - RETAINED_MESSAGES)
+    await store.history.evict(id, snapshot.conversation.last - RETAINED_MESSAGES)
     return true
   }
 

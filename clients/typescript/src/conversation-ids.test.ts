@@ -81,8 +81,14 @@ const deliver = (...messages: Message[]) =>
 /** Ann's conversation with Ben is encrypted, and ends with a message that she has decrypted. */
 beforeEach(async () => {
   store = new Store(memoryStorage())
-  await store.signIn({ user: 'ann', device: '1', access: 'a', refresh: 'r', renewAt: Infinity })
-  await store.mergeList([{ ...newConversation(WITH_BEN, direct('ben')), encrypted: true }])
+  await store.account.signIn({
+    user: 'ann',
+    device: '1',
+    access: 'a',
+    refresh: 'r',
+    renewAt: Infinity,
+  })
+  await store.list.merge([{ ...newConversation(WITH_BEN, direct('ben')), encrypted: true }])
   await deliver(message({ encryption: 'opened' }))
   rest = new RestClient('https://chat.example', store, {
     network: createNetwork(),
@@ -117,20 +123,20 @@ test.each<[string, object]>([
   ['claims to be deleted', { deleted: true, attachmentURI: ['forged'], custom: { forged: 1 } }],
   ['claims to be encrypted', { sealed: { epoch: 1 } }],
 ])('an encrypted conversation shows nothing of a last message that %s', async (_, over) => {
-  await store.mergeList(await fetchList({ lastMessage: jsonMessage(over) }))
-  const stored = [await store.conversation(WITH_BEN), await store.latestMessages(WITH_BEN, 10)]
+  await store.list.merge(await fetchList({ lastMessage: jsonMessage(over) }))
+  const stored = [await store.conversations.get(WITH_BEN), await store.history.latest(WITH_BEN, 10)]
   expect(JSON.stringify(stored)).not.toContain('forged')
 })
 
 test('a plaintext last message does not displace the decrypted preview', async () => {
-  await store.mergeList(await fetchList({ lastMessage: jsonMessage({ sequence: 1 }) }))
-  expect((await store.conversation(WITH_BEN))?.lastMessage?.text).toBe('real')
+  await store.list.merge(await fetchList({ lastMessage: jsonMessage({ sequence: 1 }) }))
+  expect((await store.conversations.get(WITH_BEN))?.lastMessage?.text).toBe('real')
 })
 
 test('a change puts no text into an encrypted preview that is not stored, nor into an event', async () => {
   const row = { ...newConversation(TEAM, group('team')), encrypted: true, last: 5 }
   const sealed = message({ conversation: TEAM, text: '', encryption: 'before' })
-  await store.mergeList([{ ...row, kind: 'channel', lastMessage: sealed }])
+  await store.list.merge([{ ...row, kind: 'channel', lastMessage: sealed }])
   const changes = (['edited', 'reacted'] as const).map((kind, at): Change => ({
     conversation: TEAM,
     number: at + 1,
@@ -140,13 +146,13 @@ test('a change puts no text into an encrypted preview that is not stored, nor in
     what: { kind, seq: 5, text: 'forged' },
   }))
   const { updates } = await store.record([{ type: 'changes', changes }], 'ann', '1')
-  expect(JSON.stringify([updates, await store.conversation(TEAM)])).not.toContain('forged')
+  expect(JSON.stringify([updates, await store.conversations.get(TEAM)])).not.toContain('forged')
 })
 
 test('plaintext does not replace an encrypted message that this device cannot read', async () => {
   await deliver(message({ seq: 6, text: '', encryption: 'before' }))
   await deliver(message({ seq: 6, text: 'forged' }))
-  expect(await store.latestMessages(WITH_BEN, 1)).toMatchObject([{ text: '' }])
+  expect(await store.history.latest(WITH_BEN, 1)).toMatchObject([{ text: '' }])
 })
 
 test('history and threads are refused if they have a message of another conversation', async () => {
@@ -168,7 +174,7 @@ test('a search hit is refused if its users are not those of its conversation', a
 })
 
 test('a search has no hit of a node in an encrypted conversation that the user has left', async () => {
-  await store.update(WITH_BEN, { left: true })
+  await store.conversations.update(WITH_BEN, { left: true })
   answerWithMessage()
   expect((await search(store, rest, 'ann', 'forged', {})).messages).toEqual([])
 })
@@ -209,7 +215,7 @@ test('a message or an acknowledgement with the sequence number 0 is refused', ()
 
 test('a message between two other users does not become a conversation with its sender', async () => {
   await deliver(message({ conversation: BEN_AND_EVE, peer: direct('eve') }))
-  expect(await store.conversation(BEN_AND_EVE)).toBeUndefined()
+  expect(await store.conversations.get(BEN_AND_EVE)).toBeUndefined()
 })
 
 test('a page is ignored if it has a message of another conversation', () => {

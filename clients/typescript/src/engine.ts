@@ -442,9 +442,9 @@ export class Engine {
    * outbox changed in the process and has to be loaded again.
    */
   async #loadOutbox(keys: Keys): Promise<CoreEvent[]> {
-    const { messages, ops } = await this.store.outbox()
+    const { messages, ops } = await this.store.outbox.all()
     const dropped = messages.some(({ relation }) => relation)
-      ? await this.store.dropObsoleteRelations()
+      ? await this.store.outbox.dropObsoleteRelations()
       : []
     if (dropped.length > 0) {
       this.#outboxDirty = true
@@ -462,7 +462,9 @@ export class Engine {
    */
   async #sendable(messages: OutgoingMessage[], keys: Keys): Promise<OutgoingMessage[] | undefined> {
     const waiting = messages.filter(({ failed }) => !failed)
-    const rows = await this.store.someConversations(waiting.map(({ conversation }) => conversation))
+    const rows = await this.store.conversations.some(
+      waiting.map(({ conversation }) => conversation),
+    )
     const requests = await this.store.keys.requests()
     // A request for encryption may have been cancelled since the outbox was read, and the
     // cancellation may have marked some of these messages as failed. If so, the outbox must be
@@ -503,7 +505,7 @@ export class Engine {
   }
 
   async #hasFailedSince(waiting: OutgoingMessage[]): Promise<boolean> {
-    const failed = (await this.store.outbox()).messages.filter(({ failed }) => failed)
+    const failed = (await this.store.outbox.all()).messages.filter(({ failed }) => failed)
     return failed.some(({ id }) => waiting.some((message) => message.id === id))
   }
 
@@ -530,7 +532,7 @@ export class Engine {
       if (action.type !== 'sendFrame' || action.frame.type !== 'confirm' || !action.frame.read)
         continue
       const { frame } = action
-      const row = await this.store.conversation(frame.conversation)
+      const row = await this.store.conversations.get(frame.conversation)
       // Do not send this confirmation as a read if that would wrongly remove an unread mark. The
       // core repeats its confirmations on each new connection, even if the user has read nothing
       // new. Meanwhile, another device may have marked the conversation as unread, and a repeated
@@ -541,7 +543,7 @@ export class Engine {
         continue
       }
       this.#unansweredReads.onSent(frame.tag, frame.conversation)
-      frame.unreadable = await this.store.unreadable(frame.conversation, frame.seq, this.me)
+      frame.unreadable = await this.store.history.unreadable(frame.conversation, frame.seq, this.me)
     }
   }
 
@@ -694,7 +696,7 @@ export class Engine {
       // If the token is due for a refresh, refresh it at the node that has just accepted the
       // connection.
       const session = await this.rest.session(conn.origin)
-      const resume = await this.store.resumeToken()
+      const resume = await this.store.account.resumeToken()
       // Use the connection only if the session still belongs to this engine's device. A session of
       // another device gets a new engine.
       if (session?.device === this.session.device && !this.#stopped)
@@ -783,7 +785,7 @@ export class Engine {
       else if (entry.type === 'changes') for (const change of entry.changes) this.#onChange(change)
     }
     for (const id of flagged) this.#list.onEntryChanged(id)
-    const rows = await this.store.someConversations([
+    const rows = await this.store.conversations.some([
       ...flagged,
       ...heads.map(({ conversation }) => conversation),
       ...progressed.filter((id) => this.#core.gapBefore(id) !== undefined),
@@ -830,7 +832,7 @@ export class Engine {
 
   /** Confirms reads that happened offline, possibly in a tab that has since closed. */
   async #confirmOfflineReads(): Promise<void> {
-    for (const { id, read, markedUnread } of await this.store.unconfirmedReads())
+    for (const { id, read, markedUnread } of await this.store.list.unconfirmedReads())
       if (!markedUnread) this.dispatch({ kind: 'read', conversation: id, seq: read })
   }
 
@@ -845,7 +847,7 @@ export class Engine {
     for (const { id, read, first } of rows) {
       const seq = this.#core.gapBefore(id)
       if (seq === undefined || this.#stopped) continue
-      if (!(await this.store.firstGap(id, Math.max(read + 1, first), seq + 1)))
+      if (!(await this.store.history.firstGap(id, Math.max(read + 1, first), seq + 1)))
         this.dispatch({ kind: 'gapClosed', conversation: id, seq })
     }
   }

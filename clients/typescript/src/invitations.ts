@@ -48,7 +48,7 @@ export class Invitations {
       { ttl: ttlSeconds },
     )
     const invitation = { groupId, token, expiresAt: Date.parse(expiresAt) }
-    await this.store.updateList('invitations', (all) =>
+    await this.store.account.updateList('invitations', (all) =>
       [invitation, ...all.filter((old) => old.token !== token)].slice(0, REMEMBERED_MAX),
     )
     return invitation
@@ -56,7 +56,7 @@ export class Invitations {
 
   /** Returns the invitations that this device created and has not revoked, newest first, without expired ones. */
   async list(groupId: string): Promise<Invitation[]> {
-    return (await this.store.list('invitations')).filter(
+    return (await this.store.account.list('invitations')).filter(
       (one) => one.groupId === groupId && one.expiresAt > Date.now(),
     )
   }
@@ -71,7 +71,9 @@ export class Invitations {
       .catch((error: unknown) => {
         if (!(error instanceof SynodError) || error.code !== 'invitation_expired') throw error
       })
-    await this.store.updateList('invitations', (all) => all.filter((one) => one.token !== token))
+    await this.store.account.updateList('invitations', (all) =>
+      all.filter((one) => one.token !== token),
+    )
   }
 
   /**

@@ -34,7 +34,7 @@ function message(seq: number, over: Partial<Message> = {}): Message {
 }
 
 let store: Store
-const row = async () => (await store.conversation(ID))!
+const row = async () => (await store.conversations.get(ID))!
 const deliver = (...messages: Message[]) =>
   store.record([{ type: 'messages', messages }], 'alice', '1')
 function change(number: number, what: Change['what'], by = 'carol') {
@@ -47,19 +47,25 @@ function change(number: number, what: Change['what'], by = 'carol') {
 
 beforeEach(async () => {
   store = new Store(memoryStorage())
-  await store.signIn({ user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: Infinity })
-  await store.mergeList([listed()])
+  await store.account.signIn({
+    user: 'alice',
+    device: '1',
+    access: 'a',
+    refresh: 'r',
+    renewAt: Infinity,
+  })
+  await store.list.merge([listed()])
 })
 afterEach(() => {
   vi.useRealTimers()
 })
 
 test('the role in a group follows its changes, outlasts an older fetch, and ends with the membership', async () => {
-  await store.saveRole(ID, { role: 'member', name: 'Team', memberCount: 3 }, 0)
+  await store.conversations.saveRole(ID, { role: 'member', name: 'Team', memberCount: 3 }, 0)
   expect(await row()).toMatchObject({ role: 'member', canPost: true })
   await change(1, { kind: 'role', member: 'alice', role: 2 })
   await change(2, { kind: 'role', member: 'bob', role: 3 })
-  await store.saveRole(ID, { role: 'member', name: 'Team', memberCount: 3 }, 0)
+  await store.conversations.saveRole(ID, { role: 'member', name: 'Team', memberCount: 3 }, 0)
   expect((await row()).role).toBe('admin')
   await store.record([{ type: 'left', conversation: ID }], 'alice', '1')
   expect((await row()).role).toBeUndefined()
@@ -71,7 +77,7 @@ test("a deletion names the admin, also if a copy showed it first, but not the me
   await change(2, { kind: 'deleted', seq: 2 }, 'bob')
   await change(3, { kind: 'deleted', seq: 3 })
   await deliver(message(1, { deleted: true, text: '' }))
-  expect((await store.latestMessages(ID, 9)).map(({ deletedBy }) => deletedBy)).toEqual([
+  expect((await store.history.latest(ID, 9)).map(({ deletedBy }) => deletedBy)).toEqual([
     'carol',
     undefined,
     'carol',
@@ -81,20 +87,20 @@ test("a deletion names the admin, also if a copy showed it first, but not the me
 describe('retention', () => {
   test('a list that predates a change does not undo it', async () => {
     await change(1, { kind: 'retention', seconds: 60 })
-    await store.mergeList([listed()])
+    await store.list.merge([listed()])
     expect((await row()).retention).toBe(60)
-    await store.mergeList([listed({ changes: 2 })])
+    await store.list.merge([listed({ changes: 2 })])
     expect((await row()).retention).toBeUndefined()
   })
 
   test('the cached files of expired and deleted messages are removed', async () => {
     const uris = ['/asset/1#key=a', '/asset/2', '/asset/3']
     await deliver(...uris.map((uri, at) => message(at + 1, { uris: [uri] })))
-    for (const uri of uris) await store.cacheFile(uri, new Blob(['x']), 0)
-    await store.mergeList([listed({ first: 2, last: 3 })])
+    for (const uri of uris) await store.files.put(uri, new Blob(['x']), 0)
+    await store.list.merge([listed({ first: 2, last: 3 })])
     await change(1, { kind: 'deleted', seq: 2 })
     expect(
-      await Promise.all(uris.map(async (uri) => (await store.file(uri)) !== undefined)),
+      await Promise.all(uris.map(async (uri) => (await store.files.get(uri)) !== undefined)),
     ).toEqual([false, false, true])
   })
 

@@ -50,7 +50,7 @@ function opened(seq: number, text: string, relation?: Partial<Relation>, sender 
 }
 const record = (...entries: StoreRecord[]) => store.record(entries, 'anna', '1')
 const receive = (...messages: Message[]) => record({ type: 'messages', messages })
-const stored = async (seq: number) => (await store.latestMessages(ID, 1, seq + 1))[0]!
+const stored = async (seq: number) => (await store.history.latest(ID, 1, seq + 1))[0]!
 const remove = (seq: number) =>
   record({
     type: 'changes',
@@ -59,7 +59,7 @@ const remove = (seq: number) =>
     ],
   })
 const list = (over = {}) =>
-  store.mergeList([{ ...newConversation(ID, peer), encrypted: true, ...over }])
+  store.list.merge([{ ...newConversation(ID, peer), encrypted: true, ...over }])
 const seqsOf = (ids: string[]) => ids.map((id) => parseInt(id.slice(-16), 16))
 const download = ({ conversation, seq, sender, messageId, body }: Message) => {
   return store.backup.addDownloads('k', 'anna', [
@@ -69,7 +69,7 @@ const download = ({ conversation, seq, sender, messageId, body }: Message) => {
 
 beforeEach(async () => {
   store = new Store(indexedDbStorage(generateId()))
-  await store.signIn({ user: 'anna', device: '1', access: 'a', refresh: 'r', renewAt: 0 })
+  await store.account.signIn({ user: 'anna', device: '1', access: 'a', refresh: 'r', renewAt: 0 })
   await list()
   await store.backup.activate('anna', keys, 0)
 })
@@ -95,7 +95,7 @@ describe('relations', () => {
       text: 'three',
       reactions: [{ user: 'eve', text: '🙏' }],
     })
-    expect((await store.conversation(ID))?.lastMessage?.text).toBe('three')
+    expect((await store.conversations.get(ID))?.lastMessage?.text).toBe('three')
   })
 
   test('hostile ones are ignored', async () => {
@@ -119,7 +119,7 @@ describe('relations', () => {
       { event: { message: { text: 'shown' } } },
     ])
     expect(
-      (await store.latestMessages(ID, 20)).filter(
+      (await store.history.latest(ID, 20)).filter(
         ({ edits, reactions }) => edits > 0 || reactions.length > 0,
       ),
     ).toEqual([])
@@ -136,7 +136,7 @@ describe('relations', () => {
     await receive(...history.slice(0, 4))
     await remove(2)
     await receive(history[4]!)
-    expect((await store.latestMessages(ID, 9)).map(({ text }) => text).join('')).toBe('')
+    expect((await store.history.latest(ID, 9)).map(({ text }) => text).join('')).toBe('')
     expect([await store.backup.hasPlaintexts(), await store.backup.nextUploads()]).toEqual([
       false,
       [],
@@ -149,7 +149,7 @@ describe('relations', () => {
     await list(listed)
     await receive(...history.slice(0, 3))
     await list(listed)
-    expect(await store.conversation(ID)).toMatchObject({
+    expect(await store.conversations.get(ID)).toMatchObject({
       unread: 1,
       lastMessage: { seq: 2, text: 'three' },
     })
@@ -158,9 +158,9 @@ describe('relations', () => {
   test('an operation that encryption overtook is queued again as one', async () => {
     const conversation = '0b'.repeat(16)
     await receive(stub(2, { conversation, encryption: undefined }))
-    await store.enqueueOp({ id: 'op', conversation, seq: 2, kind: 'react', text: '👍' })
+    await store.outbox.enqueueOp({ id: 'op', conversation, seq: 2, kind: 'react', text: '👍' })
     await record({ type: 'opCompleted', id: 'op', problem: localProblem('encrypted_only', '') })
-    expect(await store.outbox()).toMatchObject({
+    expect(await store.outbox.all()).toMatchObject({
       ops: [],
       messages: [{ id: 'op', text: '👍', relation: { kind: 'reaction', messageId: 'm2' } }],
     })
@@ -170,14 +170,14 @@ describe('relations', () => {
 describe('restored entries', () => {
   test('one fills only a message with its sender and id', async () => {
     for (const seq of [1, 2, 3, 4]) await download(opened(seq, 'restored'))
-    expect(await store.latestMessages(ID, 9)).toEqual([])
+    expect(await store.history.latest(ID, 9)).toEqual([])
     await receive(
       stub(1),
       stub(2, { sender: 'eve' }),
       stub(3, { messageId: 'other' }),
       stub(4, { deleted: true }),
     )
-    expect((await store.latestMessages(ID, 9)).map(({ text }) => text)).toEqual([
+    expect((await store.history.latest(ID, 9)).map(({ text }) => text)).toEqual([
       'restored',
       '',
       '',
@@ -210,12 +210,12 @@ describe('unreadable ranges', () => {
       stub(9, { encryption: 'forged' }),
     )
     await record({ type: 'read', conversation: ID, seq: 10 })
-    expect(await store.unreadable(ID, 10, 'anna')).toEqual([
+    expect(await store.history.unreadable(ID, 10, 'anna')).toEqual([
       { first: 4, last: 6 },
       { first: 9, last: 10 },
     ])
     await record({ type: 'read', conversation: ID, seq: 9, acknowledged: true })
-    expect(await store.unreadable(ID, 10, 'anna')).toEqual([{ first: 10, last: 10 }])
+    expect(await store.history.unreadable(ID, 10, 'anna')).toEqual([{ first: 10, last: 10 }])
   })
 
   test('beyond 32, the closest are merged', async () => {
@@ -227,7 +227,7 @@ describe('unreadable ranges', () => {
           : stub(seq, { encryption: 'opened' }),
       ),
     )
-    const ranges = await store.unreadable(ID, 330, 'anna')
+    const ranges = await store.history.unreadable(ID, 330, 'anna')
     expect([ranges.length, ranges[0], ranges[1]]).toEqual([
       32,
       { first: 10, last: 12 },
@@ -241,7 +241,7 @@ describe('unreadable ranges', () => {
       { ...status, read: 3, unreadable: [{ first: 2, last: 2 }] },
       { ...status, read: 1, unreadable: [] },
     )
-    const row = (await store.conversation(ID))!
+    const row = (await store.conversations.get(ID))!
     expect([1, 2, 3, 4, 5].map((seq) => deliveryState(seq, row))).toEqual([
       'read',
       'delivered',
@@ -255,33 +255,33 @@ describe('unreadable ranges', () => {
 test('a queued edit is dropped once its target is deleted, here or elsewhere', async () => {
   await receive(...[2, 3, 4].map((seq) => opened(seq, 'old', undefined, 'anna')))
   for (const seq of [2, 3, 4])
-    await store.enqueueOp({
+    await store.outbox.enqueueOp({
       id: `edit ${seq}`,
       conversation: ID,
       seq,
       kind: 'edit',
       text: 'secret',
     })
-  await store.enqueueOp({ id: 'delete', conversation: ID, seq: 2, kind: 'delete', text: '' })
+  await store.outbox.enqueueOp({ id: 'delete', conversation: ID, seq: 2, kind: 'delete', text: '' })
   await remove(3)
-  expect(await store.dropObsoleteRelations()).toMatchObject(
+  expect(await store.outbox.dropObsoleteRelations()).toMatchObject(
     ['edit 3', 'edit 2'].map((id) => ({ event: { id, problem: { code: 'message_deleted' } } })),
   )
-  expect((await store.outbox()).messages).toMatchObject([{ id: 'edit 4', order: 1 }])
-  expect((await store.conversation(ID))?.nextOrder).toBe(2)
+  expect((await store.outbox.all()).messages).toMatchObject([{ id: 'edit 4', order: 1 }])
+  expect((await store.conversations.get(ID))?.nextOrder).toBe(2)
 })
 
 test('what finishes after signing out stores nothing', async () => {
-  await store.clear()
+  await store.account.clear()
   await Promise.all([
     receive(opened(2, 'secret')),
     list({ lastMessage: stub(3) }),
-    store.cacheFile('/asset/0a', new Blob(['secret']), 0),
+    store.files.put('/asset/0a', new Blob(['secret']), 0),
   ])
   const left = [
-    store.latestMessages(ID, 9),
-    store.conversations(),
-    store.file('/asset/0a'),
+    store.history.latest(ID, 9),
+    store.conversations.all(),
+    store.files.get('/asset/0a'),
     store.backup.hasPlaintexts(),
   ]
   expect(await Promise.all(left)).toEqual([[], [], undefined, false])
@@ -298,7 +298,7 @@ describe('a hostile node', () => {
   test('cannot insert plaintext through the conversation list', async () => {
     await recordKeys()
     await list({ last: 2, lastMessage: stub(2, { text: 'forged', encryption: undefined }) })
-    for (const copy of [await stored(2), (await store.conversation(ID))?.lastMessage])
+    for (const copy of [await stored(2), (await store.conversations.get(ID))?.lastMessage])
       expect(copy).toMatchObject({ text: '', encryption: 'clear' })
   })
 
@@ -317,7 +317,7 @@ describe('a hostile node', () => {
       rewritten: [ID],
     })
     expect(await store.keys.requests()).toMatchObject([{ id: ID, peer }])
-    expect((await store.conversation(ID))?.encryptionRequested).toBe(true)
+    expect((await store.conversations.get(ID))?.encryptionRequested).toBe(true)
   })
 })
 

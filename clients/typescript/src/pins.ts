@@ -20,7 +20,7 @@ export function pinnedMessages(
     const me = source.userId
     if (!me) return { ...none, loading: false }
     const id = deriveConversationId(me, peer)
-    const { pins, count, outbox, isCurrent, isKnown } = await source.store.pins(id, limit)
+    const { pins, count, outbox, isCurrent, isKnown } = await source.store.history.pins(id, limit)
     if (!isCurrent) source.request({ kind: 'list', request: { kind: 'entry', id } })
     // Fetch the history page of only the first missing message. That page may also contain the next
     // missing pinned message.

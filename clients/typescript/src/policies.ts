@@ -45,7 +45,7 @@ export function observePolicies(
         if (error instanceof SynodError && error.status === 404) return DEFAULTS
         throw error
       })
-      await source.store.savePolicies(me, { ...DEFAULTS, ...fetched })
+      await source.store.account.savePolicies(me, { ...DEFAULTS, ...fetched })
       onSaved()
     } catch (error) {
       fetchAt = Date.now() + RETRY_DELAY_MS
@@ -56,7 +56,7 @@ export function observePolicies(
   return new LiveQuery<PolicySnapshot>(source, { ...DEFAULTS, loading: true }, async () => {
     const me = source.userId
     if (!me) return { ...DEFAULTS, loading: false }
-    const stored = await source.store.policies()
+    const stored = await source.store.account.policies()
     if (me !== fetchedFor || Date.now() >= fetchAt) void fetchFor(me)
     return { ...DEFAULTS, ...stored, loading: !stored }
   })

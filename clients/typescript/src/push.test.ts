@@ -140,15 +140,15 @@ describe('the service worker', () => {
     expect(await findConversation(ID)).toBeUndefined()
     expect(await indexedDB.databases()).toEqual([])
     const store = new Store(indexedDbStorage('synod'))
-    await store.signIn(session)
-    await store.addGroup({ ...newConversation(ID, group('team')), title: 'The team' })
+    await store.account.signIn(session)
+    await store.conversations.addGroup({ ...newConversation(ID, group('team')), title: 'The team' })
     expect(await findConversation(ID)).toEqual({
       peer: group('team'),
       kind: 'group',
       title: 'The team',
     })
     expect(await findConversation('0b'.repeat(16))).toBeUndefined()
-    await store.clearSession()
+    await store.account.clearSession()
     expect(await findConversation(ID)).toBeUndefined()
     store.close()
   })

@@ -37,7 +37,7 @@ function stubFetch(answer: Handler): void {
 /** A store that all tabs share. */
 function shared(first?: Session): Store {
   const store = new Store(memoryStorage())
-  if (first) void store.signIn(first)
+  if (first) void store.account.signIn(first)
   return store
 }
 const lock = new Tabs(undefined, () => {})
@@ -105,11 +105,11 @@ test('a failed refresh signs out only if the cluster refuses the token', async (
   for (const status of [200, 403, 408, 429, 502]) {
     stubFetch(() => new Response('<html>', { status }))
     await expect(tab(store).session()).rejects.toThrow()
-    expect(await store.session()).toEqual(session(0))
+    expect(await store.account.session()).toEqual(session(0))
   }
   stubFetch(() => problem(401, 'stale_refresh'))
   await tab(store).session()
-  expect(await store.session()).toBeUndefined()
+  expect(await store.account.session()).toBeUndefined()
 })
 
 test('only one tab refreshes the token, and the others wait', async () => {
@@ -202,7 +202,7 @@ test('an issuer is asked before expiry and after a rejection, always for the sam
       installationId: requests[0]!.installationId,
     })),
   )
-  expect(await store.resumeToken()).toBe('kept')
+  expect(await store.account.resumeToken()).toBe('kept')
 })
 
 test('a failing callback keeps the session, null ends it, and the token of another user is refused', async () => {
@@ -213,9 +213,9 @@ test('a failing callback keeps the session, null ends it, and the token of anoth
   await expect(tab(store, () => jwt({ sub: 'eve' })).session()).rejects.toMatchObject({
     field: 'token',
   })
-  expect(await store.session()).toBeDefined()
+  expect(await store.account.session()).toBeDefined()
   expect(await tab(store, () => null).session()).toBeUndefined()
-  expect(await store.session()).toBeUndefined()
+  expect(await store.account.session()).toBeUndefined()
 })
 
 test('each key package comes with the device that published it', async () => {

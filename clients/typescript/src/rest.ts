@@ -209,7 +209,7 @@ export class RestClient {
   async start(): Promise<void> {
     const { provider } = this.options
     const isStored = async () => {
-      const session = await this.store.session()
+      const session = await this.store.account.session()
       return session !== undefined && [session.user, session.subject].includes(provider?.userId)
     }
     if (!provider || (await isStored())) return
@@ -222,7 +222,7 @@ export class RestClient {
         return this.#requestToken('rejected', this.baseUrl)
       })
       if (!session) throw new SynodError(SIGNED_OUT)
-      await this.store.signIn(session)
+      await this.store.account.signIn(session)
       this.options.onSessionChanged()
     })
   }
@@ -246,10 +246,10 @@ export class RestClient {
     // Signing out closes the other tabs' connections. Hold the token renewal lock, so that those
     // tabs do not react by asking for a new session.
     await this.options.exclusively(async () => {
-      const session = await this.store.session()
+      const session = await this.store.account.session()
       if (session)
         await this.#send('DELETE', '/v1/sessions/current', authHeaders(session)).catch(() => {})
-      await this.store.clear()
+      await this.store.account.clear()
     })
   }
 
@@ -260,12 +260,12 @@ export class RestClient {
 
   /** Returns the session, renewing its access token if needed; undefined if signed out. */
   async session(at = this.baseUrl): Promise<Session | undefined> {
-    const session = await this.store.session()
+    const session = await this.store.account.session()
     if (!session || this.#isFresh(session)) return session
     // Renew in only one tab at a time. If one tab presented an old refresh token after another tab
     // had already used the newer one, the cluster would end the session.
     return this.options.exclusively(async () => {
-      const old = await this.store.session()
+      const old = await this.store.account.session()
       if (!old || this.#isFresh(old)) return old
       const renewed = await this.#renew(old, at).catch((error: unknown) => {
         // Make the error retryable, so that work that waits for the token, such as an upload, does
@@ -275,9 +275,9 @@ export class RestClient {
           : error
       })
       this.#rejectedToken = ''
-      if (!renewed) await this.store.clearSession()
-      else if (renewed.device === old.device) await this.store.saveSession(renewed)
-      else await this.store.signIn(renewed)
+      if (!renewed) await this.store.account.clearSession()
+      else if (renewed.device === old.device) await this.store.account.saveSession(renewed)
+      else await this.store.account.signIn(renewed)
       if (renewed?.device !== old.device) this.options.onSessionChanged()
       return renewed
     })
@@ -352,7 +352,7 @@ export class RestClient {
   async #requestToken(reason: TokenRequest['reason'], at: string): Promise<Session | undefined> {
     const { provider } = this.options
     if (!provider) return undefined
-    const installationId = await this.store.installationId()
+    const installationId = await this.store.account.installationId()
     const result = await this.#callProvider(provider.token, { reason, installationId })
     if (result === null) return undefined
     const [access, refresh = ''] =

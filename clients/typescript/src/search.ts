@@ -61,7 +61,7 @@ export async function search(
     for (const { id } of conversations) {
       for (let before = Infinity; ;) {
         throwIfAborted(signal)
-        const chunk = await store.messageChunk(id, before)
+        const chunk = await store.history.chunk(id, before)
         keep(
           chunk.filter(
             (message) =>
@@ -81,8 +81,8 @@ export async function search(
   }
 
   const stored = await (conversation
-    ? store.someConversations([conversation])
-    : store.conversations())
+    ? store.conversations.some([conversation])
+    : store.conversations.all())
   const rows = stored.filter((row) => !row.left).sort((a, b) => b.at - a.at)
   // Count a conversation with `encryptionRequested` as encrypted too. After the history of an
   // encrypted conversation was rewritten, that flag is the only sign that it was encrypted.
@@ -91,7 +91,7 @@ export async function search(
   // If all conversations are encrypted, do not ask the cluster: it would learn the search words and
   // have nothing to search. The device can only know this if it has stored the whole list.
   const isWholeList =
-    conversation !== undefined || cursorOf(await store.listState(), {}).after === null
+    conversation !== undefined || cursorOf(await store.list.state(), {}).after === null
   if (!deviceOnly && isWholeList && rows.length > 0 && plain.length === 0) {
     await scan(rows)
     return { ...page(), server: 'complete' }

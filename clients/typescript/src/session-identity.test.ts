@@ -43,7 +43,7 @@ const currentDevice = (deviceId: string) => ({ sessions: [{ deviceId, current: t
 async function annsDevice(session = EXPIRED, token?: TokenProvider) {
   const storage = memoryStorage()
   const store = new Store(storage)
-  await store.signIn(session)
+  await store.account.signIn(session)
   await storage.transaction('write', async (raw) => {
     const tx = openTables(raw)
     for (const contact of CONTACTS) await tx.contacts.put(contact)
@@ -66,7 +66,7 @@ async function expectTrustIsKept(storage: ClientStorage): Promise<void> {
     CONTACTS,
   )
   expect((await store.keys.start()).secrets).toContainEqual(SECRET)
-  expect(await store.conversation(WITH_BEN)).toMatchObject({
+  expect(await store.conversations.get(WITH_BEN)).toMatchObject({
     encrypted: true,
     unapprovedDevices: WARNINGS,
   })
@@ -89,13 +89,13 @@ test.each([
   const { storage, store, rest } = await annsDevice()
   answerWith(tokens(user, device))
   await expect(rest.session()).rejects.toMatchObject({ code: 'session_mismatch' })
-  expect(await store.session()).toEqual(EXPIRED)
+  expect(await store.account.session()).toEqual(EXPIRED)
   await expectTrustIsKept(storage)
 })
 
 test('a password sign-in that is answered for another user changes nothing', async () => {
   const { storage, store } = await annsDevice()
-  await store.clearSession()
+  await store.account.clearSession()
   answerWith(tokens('eve', LAPTOP))
   vi.spyOn(connection, 'connect').mockRejectedValue(new Error('offline'))
   const client = await createClient({ url: ORIGIN, storage })
@@ -120,7 +120,7 @@ test("a node cannot move an issuer's renewed token to another device", async () 
   const { store, rest } = await annsDevice(session, () => jwt({ ...claims, jti: 2 }))
   answerWith(currentDevice(LAPTOP))
   await expect(rest.session()).rejects.toMatchObject({ code: 'session_mismatch' })
-  expect(await store.session()).toEqual(session)
+  expect(await store.account.session()).toEqual(session)
 })
 
 test('a device id is the documented hash of the user and the installation', () => {
@@ -130,7 +130,7 @@ test('a device id is the documented hash of the user and the installation', () =
 test('a shared device becomes that of the installation, whose id then goes with each request', async () => {
   const session = { ...EXPIRED, access: jwt({}), refresh: '' }
   const { storage, store, rest } = await annsDevice(session, () => jwt({ jti: 2 }))
-  const installation = await store.installationId()
+  const installation = await store.account.installationId()
   const named: (string | null)[] = []
   vi.stubGlobal('fetch', (_: string, { headers }: RequestInit) => {
     named.push(new Headers(headers).get('synod-device'))
@@ -150,12 +150,12 @@ test('a cluster that ignores the installation id is not sent it during that sess
 
 test('the cluster may know a user by another claim than "sub", but not by a name of its own', async () => {
   const { store, rest } = await annsDevice(EXPIRED, () => jwt({ oid: 'entra-7' }))
-  await store.clear()
+  await store.account.clear()
   answerWith({ userId: 'eve', ...currentDevice(PHONE) })
   await expect(rest.start()).rejects.toMatchObject({ code: 'session_mismatch' })
   answerWith({ userId: 'entra-7', ...currentDevice(PHONE) })
   await rest.start()
-  expect(await store.session()).toMatchObject({ user: 'entra-7', subject: 'ann' })
+  expect(await store.account.session()).toMatchObject({ user: 'entra-7', subject: 'ann' })
   answerWith({}, 503)
   await rest.start() // It finds the stored session, and asks nobody.
 })
@@ -164,7 +164,7 @@ test('a node cannot move a minted session to another device', async () => {
   const { store, rest } = await annsDevice({ ...EXPIRED, refresh: '' }, () => tokens('ann', LAPTOP))
   answerWith(currentDevice(TABLET))
   await expect(rest.session()).rejects.toMatchObject({ code: 'session_mismatch' })
-  expect(await store.session()).toMatchObject({ device: PHONE })
+  expect(await store.account.session()).toMatchObject({ device: PHONE })
 })
 
 test.each(['unauthenticated', 'session_ended', 'user_deleted', 'stale_refresh'])(
@@ -174,8 +174,8 @@ test.each(['unauthenticated', 'session_ended', 'user_deleted', 'stale_refresh'])
     answerWith({ code }, 401)
     expect(await rest.session()).toBeUndefined()
     answerWith(tokens('ann', LAPTOP))
-    await store.signIn(await rest.signIn('ann', 'password', ''))
-    expect(await store.session()).toMatchObject({ device: LAPTOP })
+    await store.account.signIn(await rest.signIn('ann', 'password', ''))
+    expect(await store.account.session()).toMatchObject({ device: LAPTOP })
     await expectTrustIsKept(storage)
   },
 )

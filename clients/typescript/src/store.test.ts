@@ -26,9 +26,10 @@ const refusal: Problem = {
 let store: Store
 
 const write = (id: string) =>
-  store.enqueue({ id, conversation: A, peer: bob, text: id, replyTo: 0, files: [], at: 1 })
+  store.outbox.enqueue({ id, conversation: A, peer: bob, text: id, replyTo: 0, files: [], at: 1 })
 const record = (...entries: StoreRecord[]) => store.record(entries, 'alice', '1')
-const orders = async () => (await store.outbox()).messages.map(({ id, order }) => `${id}${order}`)
+const orders = async () =>
+  (await store.outbox.all()).messages.map(({ id, order }) => `${id}${order}`)
 const change = (number: number, what: Change['what']): Change => ({
   conversation: A,
   number,
@@ -91,7 +92,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
   beforeEach(async () => {
     reopen = create()
     store = new Store(reopen())
-    await store.signIn(alice)
+    await store.account.signIn(alice)
   })
 
   test.each([{}, { encryption: 'opened', body: Uint8Array.of(1) }] as const)(
@@ -123,7 +124,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
         messages: Array.from({ length: 64 }, (_, at) => message(at + 2, over)),
       })
       expect(reads - forOne).toBeLessThanOrEqual(forOne)
-      expect(await store.latestMessages(A, 100)).toHaveLength(65)
+      expect(await store.history.latest(A, 100)).toHaveLength(65)
     },
   )
 
@@ -137,13 +138,13 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
         message(3, { deleted: true }),
       ],
     })
-    expect(await store.latestMessages(A, 9)).toMatchObject([
+    expect(await store.history.latest(A, 9)).toMatchObject([
       { text: 'edited' },
       {},
       { deleted: true },
     ])
     await record({ type: 'messages', messages: [message(2, { chain: 'other' }), message(3)] })
-    expect(await store.latestMessages(A, 9)).toMatchObject([{ seq: 2 }, { seq: 3, deleted: false }])
+    expect(await store.history.latest(A, 9)).toMatchObject([{ seq: 2 }, { seq: 3, deleted: false }])
   })
 
   test('tabs that write at once get different numbers without a gap', async () => {
@@ -158,12 +159,12 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       at: 1,
     })
     await Promise.all([
-      store.enqueue(draft('a')),
-      other.enqueue(draft('b')),
-      store.enqueue(draft('c')),
-      other.enqueue(draft('d')),
+      store.outbox.enqueue(draft('a')),
+      other.outbox.enqueue(draft('b')),
+      store.outbox.enqueue(draft('c')),
+      other.outbox.enqueue(draft('d')),
     ])
-    const { messages } = await store.outbox()
+    const { messages } = await store.outbox.all()
     expect(messages.map((one) => one.order)).toEqual([1, 2, 3, 4])
   })
 
@@ -171,7 +172,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await write('a')
     await record({ type: 'tried', id: 'a' }, { type: 'stored', id: 'a', seq: 7, at: 5, order: 1 })
     expect(await orders()).toEqual([])
-    expect(await store.latestMessages(A, 9)).toMatchObject([
+    expect(await store.history.latest(A, 9)).toMatchObject([
       { seq: 7, sender: 'alice', messageId: 'a', text: 'a' },
     ])
     await write('b')
@@ -181,7 +182,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
   test('any range of a conversation can be read', async () => {
     await record({ type: 'messages', messages: [1, 2, 3, 4, 5].map((seq) => message(seq)) })
     const seqs = async (limit: number, before?: number) =>
-      (await store.latestMessages(A, limit, before)).map((one) => one.seq)
+      (await store.history.latest(A, limit, before)).map((one) => one.seq)
     expect([await seqs(2), await seqs(2, 4), await seqs(9, 3)]).toEqual([
       [4, 5],
       [2, 3],
@@ -191,12 +192,12 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
 
   test('leaving takes effect immediately, and the next message undoes it', async () => {
     await record({ type: 'messages', messages: [message(1)] })
-    await store.update(A, { left: true })
-    expect((await store.conversation(A))?.left).toBe(true)
+    await store.conversations.update(A, { left: true })
+    expect((await store.conversations.get(A))?.left).toBe(true)
     await record({ type: 'messages', messages: [message(2)] })
-    expect((await store.conversation(A))?.left).toBe(false)
+    expect((await store.conversations.get(A))?.left).toBe(false)
     await record({ type: 'left', conversation: A })
-    expect((await store.conversation(A))?.left).toBe(true)
+    expect((await store.conversations.get(A))?.left).toBe(true)
   })
 
   test('a refused message frees its number, and comes back as the newest', async () => {
@@ -206,15 +207,15 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       { type: 'renumber', conversation: A, next: 1 },
     )
     expect((await orders()).slice(1)).toEqual(['b1', 'c2'])
-    await store.retry('a')
+    await store.outbox.retry('a')
     expect(await orders()).toEqual(['b1', 'c2', 'a3'])
   })
 
   test('only unattempted messages can be discarded, leaving no gap', async () => {
     for (const id of ['a', 'b', 'c']) await write(id)
     await record({ type: 'tried', id: 'a' })
-    expect(await store.discard('a')).toBe(false)
-    expect(await store.discard('b')).toBe(true)
+    expect(await store.outbox.discard('a')).toBe(false)
+    expect(await store.outbox.discard('b')).toBe(true)
     expect(await orders()).toEqual(['a1', 'c2'])
     await write('d')
     expect(await orders()).toEqual(['a1', 'c2', 'd3'])
@@ -234,43 +235,51 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       { type: 'tried', id: 'b' },
       { type: 'resume', token: 'r' },
     )
-    await store.clearSession()
-    await store.signIn({ ...alice, device: '2' })
-    const { messages } = await store.outbox()
+    await store.account.clearSession()
+    await store.account.signIn({ ...alice, device: '2' })
+    const { messages } = await store.outbox.all()
     expect(messages).toMatchObject([
       { id: 'b', failed: { unknown: true } },
       { id: 'c', order: 1 },
     ])
-    expect(await store.resumeToken()).toBe('')
-    expect(await store.latestMessages(A, 9)).toHaveLength(1)
+    expect(await store.account.resumeToken()).toBe('')
+    expect(await store.history.latest(A, 9)).toHaveLength(1)
   })
 
   test('upload state is persisted until the upload finishes', async () => {
     const files = [{ name: 'a', type: '', size: 3 }]
-    await store.enqueue({ id: 'a', conversation: A, peer: bob, text: '', replyTo: 0, files, at: 1 })
-    await store.saveUploadState('a', 0, { at: '/v1/uploads/1-0a', key: 'k' })
+    await store.outbox.enqueue({
+      id: 'a',
+      conversation: A,
+      peer: bob,
+      text: '',
+      replyTo: 0,
+      files,
+      at: 1,
+    })
+    await store.outbox.saveUploadState('a', 0, { at: '/v1/uploads/1-0a', key: 'k' })
     const other = new Store(reopen())
-    expect((await other.outbox()).messages[0]?.files).toEqual([
+    expect((await other.outbox.all()).messages[0]?.files).toEqual([
       { ...files[0], upload: { at: '/v1/uploads/1-0a', key: 'k' } },
     ])
-    await store.finishUpload('a', 0, '/v1.0/asset/0a')
-    expect((await other.outbox()).messages[0]?.files).toEqual([
+    await store.files.finishUpload('a', 0, '/v1.0/asset/0a')
+    expect((await other.outbox.all()).messages[0]?.files).toEqual([
       { ...files[0], uri: '/v1.0/asset/0a' },
     ])
   })
 
   test('signing in as another user erases the data', async () => {
     await write('a')
-    await store.signIn({ ...alice, user: 'eve' })
-    expect(await store.conversations()).toEqual([])
-    expect((await store.outbox()).messages).toEqual([])
+    await store.account.signIn({ ...alice, user: 'eve' })
+    expect(await store.conversations.all()).toEqual([])
+    expect((await store.outbox.all()).messages).toEqual([])
   })
 
   test('messages may arrive late, twice and out of order', async () => {
     await record({ type: 'messages', messages: [message(2), message(3)] })
     await record({ type: 'messages', messages: [message(1), message(2)] })
-    expect((await store.latestMessages(A, 2)).map((one) => one.seq)).toEqual([2, 3])
-    expect(await store.conversation(A)).toMatchObject({ last: 3, unread: 2, peer: bob })
+    expect((await store.history.latest(A, 2)).map((one) => one.seq)).toEqual([2, 3])
+    expect(await store.conversations.get(A)).toMatchObject({ last: 3, unread: 2, peer: bob })
   })
 
   test('a diverged history replaces the stored one and keeps the outbox', async () => {
@@ -283,8 +292,8 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       type: 'messages',
       messages: [message(2, { chain: 'another', text: 'restored' })],
     })
-    expect(await store.latestMessages(A, 9)).toMatchObject([{ seq: 2, text: 'restored' }])
-    expect(await store.conversation(A)).toMatchObject({ last: 2, read: 0 })
+    expect(await store.history.latest(A, 9)).toMatchObject([{ seq: 2, text: 'restored' }])
+    expect(await store.conversations.get(A)).toMatchObject({ last: 2, read: 0 })
     expect(await orders()).toEqual(['mine1'])
   })
 
@@ -295,13 +304,13 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       messages: [message(7)],
       page: { conversation: A, before: 8, expired: 0, last: 9 },
     })
-    expect(await store.latestMessages(A, 9)).toHaveLength(3)
+    expect(await store.history.latest(A, 9)).toHaveLength(3)
     await record({
       type: 'messages',
       messages: [message(4)],
       page: { conversation: A, before: 10, expired: 0, last: 4 },
     })
-    expect(await store.latestMessages(A, 9)).toHaveLength(1)
+    expect(await store.history.latest(A, 9)).toHaveLength(1)
   })
 
   test('an empty page or expired messages advance the first sequence number', async () => {
@@ -311,13 +320,13 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       messages: [message(7)],
       page: { conversation: A, before: 8, expired: 5, last: 9 },
     })
-    expect((await store.conversation(A))?.first).toBe(6)
+    expect((await store.conversations.get(A))?.first).toBe(6)
     await record({
       type: 'messages',
       messages: [],
       page: { conversation: A, before: 7, expired: 5, last: 9 },
     })
-    expect((await store.conversation(A))?.first).toBe(7)
+    expect((await store.conversations.get(A))?.first).toBe(7)
   })
 
   test('a member who is added again has no gap that can never be filled', async () => {
@@ -327,40 +336,40 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       messages: [],
       page: { conversation: A, before: 9, expired: 0, last: 9 },
     })
-    expect((await store.latestMessages(A, 9)).map(({ seq }) => seq)).toEqual([9])
+    expect((await store.history.latest(A, 9)).map(({ seq }) => seq)).toEqual([9])
   })
 
   test('expired messages are deleted when the list or a page reports them', async () => {
     await record({ type: 'messages', messages: [1, 2, 3, 4, 5].map((seq) => message(seq)) })
-    const row = (await store.conversation(A))!
-    await store.mergeList([{ ...row, first: 3 }])
-    expect((await store.latestMessages(A, 9)).map((one) => one.seq)).toEqual([3, 4, 5])
+    const row = (await store.conversations.get(A))!
+    await store.list.merge([{ ...row, first: 3 }])
+    expect((await store.history.latest(A, 9)).map((one) => one.seq)).toEqual([3, 4, 5])
     await record({
       type: 'messages',
       messages: [message(5)],
       page: { conversation: A, before: 6, expired: 4, last: 5 },
     })
-    expect((await store.latestMessages(A, 9)).map((one) => one.seq)).toEqual([5])
+    expect((await store.history.latest(A, 9)).map((one) => one.seq)).toEqual([5])
     const { lastMessage: _, ...all } = row
-    await store.mergeList([{ ...all, first: 6 }])
-    expect(await store.latestMessages(A, 9)).toEqual([])
-    expect((await store.conversation(A))?.lastMessage).toBeUndefined()
+    await store.list.merge([{ ...all, first: 6 }])
+    expect(await store.history.latest(A, 9)).toEqual([])
+    expect((await store.conversations.get(A))?.lastMessage).toBeUndefined()
   })
 
   test('a list that was read before a reaction does not undo it', async () => {
     await record({ type: 'messages', messages: [message(1)] })
-    const listed = (await store.conversation(A))!
+    const listed = (await store.conversations.get(A))!
     await record({ type: 'changes', changes: [change(1, { kind: 'reacted', seq: 1, text: '+1' })] })
-    await store.mergeList([listed])
-    expect((await store.latestMessages(A, 9))[0]?.reactions).toEqual([{ user: 'bob', text: '+1' }])
+    await store.list.merge([listed])
+    expect((await store.history.latest(A, 9))[0]?.reactions).toEqual([{ user: 'bob', text: '+1' }])
   })
 
   test('a list that lags too far to be updated does not store its last message', async () => {
-    await store.mergeList([{ ...newConversation(A, bob), last: 1 }])
+    await store.list.merge([{ ...newConversation(A, bob), last: 1 }])
     await record({ type: 'changes', changes: [change(2, { kind: 'deleted', seq: 1 })] })
-    await store.mergeList([{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }])
-    expect(await store.latestMessages(A, 9)).toEqual([])
-    expect((await store.conversation(A))?.lastMessage).toBeUndefined()
+    await store.list.merge([{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }])
+    expect(await store.history.latest(A, 9)).toEqual([])
+    expect((await store.conversations.get(A))?.lastMessage).toBeUndefined()
   })
 
   test('the first list gets the changes that overtook it', async () => {
@@ -371,7 +380,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
         change(2, { kind: 'edited', seq: 1, text: 'new' }),
       ],
     })
-    await store.mergeList([
+    await store.list.merge([
       {
         ...newConversation(A, bob),
         last: 1,
@@ -379,14 +388,14 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
         lastMessage: message(1, { text: 'listed', edits: 1 }),
       },
     ])
-    expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'new', edits: 2 }])
-    expect((await store.conversation(A))?.lastMessage?.text).toBe('new')
+    expect(await store.history.latest(A, 9)).toMatchObject([{ text: 'new', edits: 2 }])
+    expect((await store.conversations.get(A))?.lastMessage?.text).toBe('new')
   })
 
   test('the first list gets a deletion that follows a change which it lacks', async () => {
     await record({ type: 'changes', changes: [change(2, { kind: 'deleted', seq: 1 })] })
-    await store.mergeList([{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }])
-    expect(await store.conversation(A)).toMatchObject({
+    await store.list.merge([{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }])
+    expect(await store.conversations.get(A)).toMatchObject({
       changes: 0,
       lastMessage: { deleted: true, text: '' },
     })
@@ -403,7 +412,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       { type: 'stored', id: 'a', seq: 1, at: 1, order: 1 },
       { type: 'stored', id: 'b', seq: 2, at: 9, order: 2 },
     )
-    expect(await store.latestMessages(A, 9)).toMatchObject([
+    expect(await store.history.latest(A, 9)).toMatchObject([
       { deleted: true, text: '' },
       { deleted: false, text: 'b' },
     ])
@@ -417,7 +426,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     )
     await write('b')
     await record({ type: 'stored', id: 'b', seq: 2, at: 1, order: 2 })
-    expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'a' }, { text: 'b' }])
+    expect(await store.history.latest(A, 9)).toMatchObject([{ text: 'a' }, { text: 'b' }])
   })
 
   test('a late acknowledgement does not undo a reaction', async () => {
@@ -429,7 +438,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       ],
     })
     await record({ type: 'stored', id: 'a', seq: 1, at: 1, order: 1 })
-    expect((await store.latestMessages(A, 9))[0]?.reactions).toEqual([{ user: 'bob', text: '+1' }])
+    expect((await store.history.latest(A, 9))[0]?.reactions).toEqual([{ user: 'bob', text: '+1' }])
   })
 
   test('a page gets the changes that overtook it, except for an edit of an encrypted message', async () => {
@@ -449,7 +458,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
         page: { conversation: A, before: 5, expired: 0, last: 4, changes },
       },
     )
-    expect(await store.latestMessages(A, 9)).toMatchObject([
+    expect(await store.history.latest(A, 9)).toMatchObject([
       { deleted: true },
       { text: 'new' },
       { reactions: [{ text: '+1' }] },
@@ -469,7 +478,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       messages: [message(1)],
       page: { conversation: A, before: 2, expired: 0, last: 2, changes: [added] },
     })
-    expect((await store.latestMessages(A, 9))[0]?.reactions).toEqual([])
+    expect((await store.history.latest(A, 9))[0]?.reactions).toEqual([])
   })
 
   test('a change is applied once, including to the list preview', async () => {
@@ -488,17 +497,17 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       ],
     }
     await record(edited, edited)
-    expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'new', edits: 1 }])
-    expect((await store.conversation(A))?.lastMessage?.text).toBe('new')
+    expect(await store.history.latest(A, 9)).toMatchObject([{ text: 'new', edits: 1 }])
+    expect((await store.conversations.get(A))?.lastMessage?.text).toBe('new')
   })
 
   test('a ciphertext is kept until it is acknowledged or refused for its keys', async () => {
     const sealed = { epoch: 1, message: Uint8Array.of(1, 2) }
     await write('a')
     await record({ type: 'tried', id: 'a' }, { type: 'encrypted', id: 'a', sealed })
-    expect((await store.outbox()).messages).toMatchObject([{ tried: true, sealed }])
+    expect((await store.outbox.all()).messages).toMatchObject([{ tried: true, sealed }])
     await record({ type: 'ciphertextRefused', id: 'a', conversation: A, problem: refusal })
-    const [again] = (await store.outbox()).messages
+    const [again] = (await store.outbox.all()).messages
     expect(again).toMatchObject({ id: 'a', order: 1, tried: false })
     expect(again).not.toHaveProperty('sealed')
   })
@@ -508,10 +517,10 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await record({ type: 'messages', messages: [opened] })
     await record({ type: 'messages', messages: [message(2, { text: '', encryption: 'before' })] })
     await record({ type: 'messages', messages: [message(2, { text: 'something else' })] })
-    expect(await store.latestMessages(A, 9)).toMatchObject([
+    expect(await store.history.latest(A, 9)).toMatchObject([
       { text: 'secret', encryption: 'opened' },
     ])
-    expect((await store.conversation(A))?.lastMessage).toMatchObject({ text: 'secret' })
+    expect((await store.conversations.get(A))?.lastMessage).toMatchObject({ text: 'secret' })
   })
 
   test('a conversation loses its keys with its history and with the session, and stays encrypted', async () => {
@@ -526,7 +535,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     }
     const update = { rows: [row], statuses: [status], secrets: [], handled: [], isImported: false }
     await record({ type: 'messages', messages: [message(1)] }, { type: 'keys', update })
-    expect((await store.conversation(A))?.encrypted).toBe(true)
+    expect((await store.conversations.get(A))?.encrypted).toBe(true)
     expect(
       await record({ type: 'messages', messages: [message(1, { chain: 'another' })] }),
     ).toMatchObject({ rewritten: [A] })
@@ -534,8 +543,8 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       { ...row, state: 'outside', isRewritten: true },
     ])
     await record({ type: 'keys', update })
-    await store.requestEncryption(A, bob)
-    await store.signIn({ ...alice, device: '2' })
+    await store.encryptionRequests.add(A, bob)
+    await store.account.signIn({ ...alice, device: '2' })
     expect(await store.keys.conversations([A])).toEqual([{ ...row, state: 'outside' }])
     // The request to encrypt belongs to the user, so it survives a sign-in as another device.
     expect(await store.keys.requests()).toMatchObject([{ id: A, peer: bob }])
@@ -566,7 +575,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       (await record(entry)).updates.flatMap(({ type, event }) =>
         type === 'message' ? [event.message.seq] : [],
       )
-    await store.mergeList([{ ...newConversation(A, bob), last: 3, lastMessage: message(3) }])
+    await store.list.merge([{ ...newConversation(A, bob), last: 3, lastMessage: message(3) }])
     expect(
       await events({
         type: 'messages',
@@ -580,7 +589,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     expect(
       await events({ type: 'messages', messages: [message(3), own(4, '1'), own(5, '2')] }),
     ).toEqual([5])
-    expect((await store.latestMessages(A, 9)).map(({ peer }) => peer.name)).toEqual(
+    expect((await store.history.latest(A, 9)).map(({ peer }) => peer.name)).toEqual(
       Array(5).fill('bob'),
     )
   })
@@ -589,7 +598,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await write('a')
     await write('a')
     await expect(
-      store.enqueue({
+      store.outbox.enqueue({
         id: 'a',
         conversation: A,
         peer: bob,

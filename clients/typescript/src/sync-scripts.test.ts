@@ -351,16 +351,16 @@ class Replay {
   /** Returns the words that an `expect` step must have. */
   async #observe(subject: string): Promise<unknown[]> {
     const store = new Store(this.#storage)
-    const { messages: outbox } = await store.outbox()
+    const { messages: outbox } = await store.outbox.all()
     switch (subject) {
       case 'messages':
-        return (await store.latestMessages(ID, 100)).map(describeMessage)
+        return (await store.history.latest(ID, 100)).map(describeMessage)
       case 'outbox':
         return outbox.filter(({ failed }) => !failed).map(({ text }) => text)
       case 'failed':
         return outbox.filter(({ failed }) => failed).map(({ text }) => text)
       case 'status': {
-        const row = await store.conversation(ID)
+        const row = await store.conversations.get(ID)
         return [row?.deliveredToAll, row?.readByAll]
       }
       case 'screen': {

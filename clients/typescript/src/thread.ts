@@ -44,7 +44,7 @@ export async function listThread(
   options: ThreadPageOptions,
 ): Promise<ThreadPage> {
   const page = await rest.thread(id, root, options, me)
-  const row = await store.conversation(id)
+  const row = await store.conversations.get(id)
   if (!row?.encrypted && !row?.encryptionRequested) return page
   return {
     ...page,
@@ -102,12 +102,12 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
     if (typeof listed === 'object' && !left) {
       const { missing, upTo } = listed
       for (let seq; (seq = missing[0]) !== undefined; missing.shift()) {
-        if (seq >= first && seq <= last && (await source.store.firstGap(id, seq, seq + 1)))
+        if (seq >= first && seq <= last && (await source.store.history.firstGap(id, seq, seq + 1)))
           return Math.min(last + 1, seq + HISTORY_PAGE_SIZE)
       }
       checked.next = Math.max(checked.next, Math.min(upTo, last) + 1)
     }
-    const gap = await source.store.firstGap(id, Math.max(checked.next, first), last + 1)
+    const gap = await source.store.history.firstGap(id, Math.max(checked.next, first), last + 1)
     checked.next = gap?.first ?? Math.max(root, last + 1)
     if (!gap || left) return 0
     if (listed === 'unasked' && !encrypted && last - gap.first >= HISTORY_PAGE_SIZE) {
@@ -136,14 +136,17 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
     const { store, userId: me } = source
     if (!me) return empty(false)
     const id = deriveConversationId(me, peer)
-    const conversation = (await store.conversation(id)) ?? newConversation(id, peer)
+    const conversation = (await store.conversations.get(id)) ?? newConversation(id, peer)
     const before = await nextPage(conversation)
     const isFetching = before > 0 && (requested.has(before) || requested.size < PAGES_PER_LOAD)
     if (isFetching && listed !== 'pending') {
       requested.add(before)
       source.request({ kind: 'fetch', conversation: id, before })
     }
-    const { rootMessage, replies, outbox, isCurrent, isKnown } = await store.thread(id, root)
+    const { rootMessage, replies, outbox, isCurrent, isKnown } = await store.history.thread(
+      id,
+      root,
+    )
     if (!isCurrent) source.request({ kind: 'list', request: { kind: 'entry', id } })
     const ops = [...outbox.ops, ...relationOps(outbox.messages)]
     const isStored = (messageId: string) =>

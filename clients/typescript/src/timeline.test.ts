@@ -51,7 +51,7 @@ class Device implements ViewSource {
     readonly log: Message[],
     public read = 0,
   ) {
-    void this.store.signIn({
+    void this.store.account.signIn({
       user: 'alice',
       device: '1',
       access: 'a',
@@ -100,7 +100,7 @@ class Device implements ViewSource {
 
   async syncList(): Promise<void> {
     const unread = this.log.slice(this.read).filter(({ sender }) => sender !== 'alice').length
-    await this.store.mergeList([
+    await this.store.list.merge([
       {
         ...newConversation(ID, bob),
         last: this.log.length,
@@ -215,7 +215,13 @@ test('a snapshot keeps its identity until it changes, and so do its messages', a
   const view = timeline(device, bob, {})
   const first = await view.load()
   expect(await view.load()).toBe(first)
-  await device.store.enqueueOp({ id: 'op', conversation: ID, seq: 2, kind: 'edit', text: 'better' })
+  await device.store.outbox.enqueueOp({
+    id: 'op',
+    conversation: ID,
+    seq: 2,
+    kind: 'edit',
+    text: 'better',
+  })
   const { messages } = await view.load()
   expect(messages[0]).toBe(first.messages[0])
   expect(messages[1]?.text).toBe('better')
@@ -224,7 +230,7 @@ test('a snapshot keeps its identity until it changes, and so do its messages', a
 test('a stored message replaces its partial and its pending copy, and key changes are hidden', async () => {
   const device = new Device([])
   await device.syncList()
-  await device.store.enqueue({
+  await device.store.outbox.enqueue({
     id: 'own',
     conversation: ID,
     peer: bob,
@@ -368,7 +374,7 @@ test('without the list, a thread fetches a bounded part of the history at a time
     logOf(1_600).map((one) => ([20, 900, 1_500].includes(one.seq) ? { ...one, thread: 10 } : one)),
   )
   await device.syncList()
-  await device.store.enqueue({
+  await device.store.outbox.enqueue({
     id: 'own',
     conversation: ID,
     peer: bob,
@@ -414,7 +420,7 @@ test('a consumer with empty storage resumes at the read cursor and skips what wa
       .map(({ seq }) => seq),
     124,
   ])
-  await vi.waitFor(async () => expect(await device.store.latestMessages(ID, 999)).toHaveLength(101))
+  await vi.waitFor(async () => expect(await device.store.history.latest(ID, 999)).toHaveLength(101))
 })
 
 test('a consumer repeats a failed message before later ones, but not a refused one', async () => {

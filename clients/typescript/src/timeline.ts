@@ -208,7 +208,7 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
       outbox,
       isCurrent,
       isKnown,
-    } = await source.store.window(id, until, limitFor, runs.skipped)
+    } = await source.store.history.window(id, until, limitFor, runs.skipped)
     if (wanted !== window) return undefined
     const conversation = row ?? newConversation(id, peer)
     if (!isCurrent) source.request({ kind: 'list', request: { kind: 'entry', id } })
@@ -218,14 +218,18 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     // instead of following the new messages.
     const end = (stored.at(-1)?.seq ?? Infinity) + 1
     const isLeftBehind = keptFor(row) > maxMessages && conversation.last - end > pageSize
-    if (until === Infinity && isLeftBehind && (await source.store.firstGap(id, end, end + 1))) {
+    if (
+      until === Infinity &&
+      isLeftBehind &&
+      (await source.store.history.firstGap(id, end, end + 1))
+    ) {
       if (wanted === window) move(stored.length, end, 0, conversation.last)
       return read(scans)
     }
     const isHidden = (message: Message) =>
       !isShown(message) || (message.deleted && !!hidesDeleted?.(message, { conversation, changes }))
     const mayScan = scans < SCANS_MAX
-    const chunk = (before: number) => source.store.messageChunk(id, before)
+    const chunk = (before: number) => source.store.history.chunk(id, before)
     if (
       mayScan &&
       conversation.kind !== 'channel' &&

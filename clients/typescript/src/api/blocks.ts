@@ -15,7 +15,7 @@ export class Blocks extends LiveQuery<BlockList> {
   /** @internal */
   constructor(private readonly context: ClientContext) {
     super(context.source, { users: [], loading: true }, async () => ({
-      users: await context.store.list('blocked'),
+      users: await context.store.account.list('blocked'),
       loading: false,
     }))
   }
@@ -33,7 +33,7 @@ export class Blocks extends LiveQuery<BlockList> {
    * on the user's other devices.
    */
   async fetch(): Promise<string[]> {
-    const before = await this.context.store.list('blocked')
+    const before = await this.context.store.account.list('blocked')
     const users = await this.context.rest.blockedUsers()
     // Store the response only if the stored list has not changed during the request. Otherwise the
     // response may predate a block or unblock that was stored meanwhile.
@@ -52,7 +52,7 @@ export class Blocks extends LiveQuery<BlockList> {
   }
 
   async #updateBlocked(modify: (users: string[]) => string[]): Promise<void> {
-    await this.context.store.updateList('blocked', modify)
+    await this.context.store.account.updateList('blocked', modify)
     this.context.changed()
   }
 }

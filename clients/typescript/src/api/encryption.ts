@@ -53,7 +53,7 @@ export class Encryption {
     // Store the request for encryption before making any network call, so that messages wait for
     // keys from now on. Otherwise a node could delay its response until the application's next
     // message had been sent as plaintext.
-    const isNew = await this.context.store.requestEncryption(conversation, checkPeer(peer))
+    const isNew = await this.context.store.encryptionRequests.add(conversation, checkPeer(peer))
     try {
       await this.context.rest.checkCanEncrypt(conversation, peer, me)
       await this.callKeys('start')
@@ -61,7 +61,7 @@ export class Encryption {
       if (!isNew || !(error instanceof SynodError)) throw error
       // Ignore the error if the conversation has become encrypted meanwhile. Another member may
       // have turned encryption on, or this device's engine may have completed the request.
-      if ((await this.context.store.conversation(conversation))?.encrypted) return
+      if ((await this.context.store.conversations.get(conversation))?.encrypted) return
       await this.#cancelEncryption(conversation, encryptionRefused(error.problem))
       throw error
     }
@@ -136,7 +136,7 @@ export class Encryption {
    * devices still pauses sending in a conversation, its warning is recorded again.
    */
   async dismissWarnings(peer: Peer): Promise<void> {
-    const row = await this.context.store.conversation(this.context.conversationId(peer))
+    const row = await this.context.store.conversations.get(this.context.conversationId(peer))
     const users = new Set(row?.unapprovedDevices?.map(({ user }) => user))
     if (users.size > 0) await this.callKeys('dismissWarnings', [...users])
   }
@@ -171,7 +171,7 @@ export class Encryption {
       }
       const check = () => {
         if (this.context.source.isClosed) return finish()
-        this.context.store.conversation(id).then(
+        this.context.store.conversations.get(id).then(
           (row) => {
             const isOver = !row?.encryptionRequested || row.encrypted
             if (isOver || row.encryptionRefused || row.encryptionStalled) finish(row)
@@ -186,7 +186,7 @@ export class Encryption {
   }
 
   async #cancelEncryption(id: ConversationId, problem: Problem): Promise<void> {
-    const updates = await this.context.store.cancelEncryption(id, problem)
+    const updates = await this.context.store.encryptionRequests.cancel(id, problem)
     this.context.tabs.broadcast({ kind: 'changed', updates })
     this.context.tabs.outboxChanged()
   }

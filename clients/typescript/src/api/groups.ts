@@ -36,11 +36,11 @@ export class Groups {
   /** Fetches a group, and updates its conversation's `role` and `capabilities`, and a channel's `memberCount`. */
   async get(groupId: string): Promise<Group> {
     const id = this.context.conversationId(group(groupId))
-    const row = await this.context.store.conversation(id)
+    const row = await this.context.store.conversations.get(id)
     const found = await this.context.rest.group(groupId)
-    await this.context.store.saveRole(id, found, row?.changes ?? 0)
+    await this.context.store.conversations.saveRole(id, found, row?.changes ?? 0)
     if (found.kind === 'channel')
-      await this.context.store.update(id, { memberCount: found.memberCount })
+      await this.context.store.conversations.update(id, { memberCount: found.memberCount })
     this.context.changed()
     return found
   }
@@ -57,10 +57,10 @@ export class Groups {
     if (!avatar) return undefined
     const path = `${groupPath(peer.name)}/avatar`
     const key = `${path}/${avatar}`
-    const stored = await this.context.store.file(key)
+    const stored = await this.context.store.files.get(key)
     if (stored) return stored
     const image = await this.profiles.download(path)
-    await this.context.store.cacheFile(key, image, Date.now())
+    await this.context.store.files.put(key, image, Date.now())
     return image
   }
 
@@ -148,14 +148,14 @@ export class Groups {
     })
     const peer = group(groupId)
     const memberCount = members.length + 1
-    await this.context.store.addGroup({
+    await this.context.store.conversations.addGroup({
       ...newConversation(conversationId, peer),
       kind,
       title: name,
       memberCount,
       at: Date.now(),
     })
-    await this.context.store.saveRole(
+    await this.context.store.conversations.saveRole(
       conversationId,
       { role: 'owner', name, memberCount, posting },
       0,
@@ -165,7 +165,7 @@ export class Groups {
   }
 
   async #markLeft(groupId: string): Promise<void> {
-    await this.context.store.update(this.context.conversationId(group(groupId)), {
+    await this.context.store.conversations.update(this.context.conversationId(group(groupId)), {
       left: true,
       role: undefined,
       roleAsOf: undefined,
@@ -180,7 +180,7 @@ export class Groups {
    */
   async #refreshMemberCount(groupId: string): Promise<void> {
     const id = this.context.conversationId(group(groupId))
-    if ((await this.context.store.conversation(id))?.kind === 'channel')
+    if ((await this.context.store.conversations.get(id))?.kind === 'channel')
       await this.context.entries.refetch(id).catch(() => {})
   }
 }

@@ -46,14 +46,16 @@ export class Inbox {
     this.context.requireUser()
     if (!/^[0-9a-f]{32}$/.test(id)) throw invalid('id', 'must be the id of a conversation')
     const [list, stored] = await Promise.all([
-      this.context.store.listState(),
-      this.context.store.conversation(id),
+      this.context.store.list.state(),
+      this.context.store.conversations.get(id),
     ])
     if (stored && !stored.left && (stored.listed || isCurrent(list, id, stored))) {
       this.context.tabs.request({ kind: 'list', request: { kind: 'entry', id } })
       return stored
     }
-    return (await this.context.entries.fetch(id)) ? this.context.store.conversation(id) : undefined
+    return (await this.context.entries.fetch(id))
+      ? this.context.store.conversations.get(id)
+      : undefined
   }
 
   /**
@@ -113,8 +115,13 @@ export class Inbox {
       markEncrypted: async (entries) => {
         if (entries.length === 0) return
         changed(
-          (await this.context.store.mergeList(entries, {}, () => this.context.source.userId !== me))
-            .updates,
+          (
+            await this.context.store.list.merge(
+              entries,
+              {},
+              () => this.context.source.userId !== me,
+            )
+          ).updates,
         )
         for (const { id, last } of entries) this.markRead({ conversation: id, seq: last })
       },
@@ -173,7 +180,7 @@ export class Inbox {
    */
   async deleteHistory(peer: Peer): Promise<void> {
     const id = this.context.conversationId(peer)
-    const row = (await this.context.store.conversation(id)) ?? (await this.get(id))
+    const row = (await this.context.store.conversations.get(id)) ?? (await this.get(id))
     await this.#edit(peer, { kind: 'cleared', value: row?.last ?? 0 })
   }
 
@@ -191,13 +198,15 @@ export class Inbox {
     await this.context.rest.call('PUT', `/v1/conversations/${id}/retention`, {
       seconds: seconds || null,
     })
-    await this.context.store.update(id, { retention: seconds || undefined })
+    await this.context.store.conversations.update(id, { retention: seconds || undefined })
     this.context.changed()
   }
 
   /** Returns the message that the user was writing in a conversation on this device. */
   async draft(peer: Peer): Promise<Draft> {
-    const { files, ...draft } = await this.context.store.draft(this.context.conversationId(peer))
+    const { files, ...draft } = await this.context.store.conversations.draft(
+      this.context.conversationId(peer),
+    )
     return {
       ...draft,
       files: files.map(({ blob, name, type, ...info }) => ({
@@ -219,7 +228,11 @@ export class Inbox {
     if (replyTo !== undefined && (!Number.isSafeInteger(replyTo) || replyTo < 0))
       throw invalid('replyTo', 'must be the seq of a message')
     const parts = { text, replyTo, files: files?.map(toOutgoingFile) }
-    await this.context.store.saveDraft(this.context.conversationId(peer), checkPeer(peer), parts)
+    await this.context.store.conversations.saveDraft(
+      this.context.conversationId(peer),
+      checkPeer(peer),
+      parts,
+    )
     this.context.changed()
   }
 
@@ -227,7 +240,7 @@ export class Inbox {
     const { store, tabs } = this.context
     const edit = { ...change, id: generateId(), conversation: this.context.conversationId(peer) }
     await this.context.waitFor(edit.id, async () => {
-      await store.queueEdit(edit)
+      await store.list.queueEdit(edit)
       this.context.changed()
       tabs.request({ kind: 'list', request: { kind: 'edits' } })
     })

@@ -94,8 +94,8 @@ export class Messages {
     if (!revealUrl) {
       // Fetch the conversation's list entry if it is missing, because that is what says whether the
       // conversation is encrypted.
-      if (!(await store.conversation(id))?.listed) await entries.fetch(id)
-      const row = await store.conversation(id)
+      if (!(await store.conversations.get(id))?.listed) await entries.fetch(id)
+      const row = await store.conversations.get(id)
       if (row && (wasEncrypted(row) || row.encryptionRequested))
         throw new SynodError(URL_WOULD_BE_REVEALED)
     }
@@ -115,7 +115,7 @@ export class Messages {
       custom: custom && copyCustom(custom),
       mentions: mentions === undefined ? undefined : (checkMentions(mentions ?? []) ?? []),
     }
-    const row = await this.context.store.conversation(message.conversation)
+    const row = await this.context.store.conversations.get(message.conversation)
     if (!row) throw invalid('message', 'must be a stored message')
     if (row.encrypted || row.encryptionRequested)
       throw new SynodError(
@@ -156,13 +156,13 @@ export class Messages {
     const me = this.context.requireUser()
     if (typeof messageId !== 'string' || !messageId)
       throw invalid('messageId', 'must be a string that is not empty')
-    const target = await this.context.store.conversation(conversation)
+    const target = await this.context.store.conversations.get(conversation)
     const content = await forwardedContent(message, target, copyCustom(custom), (uri) =>
       this.files.download(uri, { signal }),
     )
     throwIfAborted(signal)
     if (this.context.requireUser() !== me) throw new SynodError(SIGNED_OUT)
-    await this.context.store.enqueue(
+    await this.context.store.outbox.enqueue(
       { ...content, id: messageId, conversation, peer: checkPeer(to), replyTo: 0, at: Date.now() },
       { keepDraft: true, check: (row) => refuseIfRequestEnded(target, row) },
     )
@@ -172,16 +172,16 @@ export class Messages {
 
   /** Queues a failed message again, behind the messages that are already queued. */
   async retry(messageId: string): Promise<void> {
-    await this.context.store.retry(messageId)
+    await this.context.store.outbox.retry(messageId)
     this.context.tabs.outboxChanged()
   }
 
   /** Removes a pending message that failed or was not attempted yet, and cancels its upload. Returns whether it did. */
   async discard(messageId: string): Promise<boolean> {
-    const message = (await this.context.store.outbox()).messages.find(
+    const message = (await this.context.store.outbox.all()).messages.find(
       (item) => item.id === messageId,
     )
-    if (!message || !(await this.context.store.discard(messageId))) return false
+    if (!message || !(await this.context.store.outbox.discard(messageId))) return false
     this.context.tabs.broadcast({
       kind: 'changed',
       updates: [{ type: 'settled', event: { id: messageId, problem: DISCARDED } }],
@@ -268,7 +268,7 @@ export class Messages {
     if (typeof text !== 'string') throw invalid('text', 'must be a string')
     const id = generateId()
     await this.context.waitFor(id, async () => {
-      await this.context.store.enqueueOp({ id, conversation, seq, kind, text })
+      await this.context.store.outbox.enqueueOp({ id, conversation, seq, kind, text })
       this.context.tabs.outboxChanged()
     })
   }

@@ -58,7 +58,13 @@ class FakeCluster {
 
 async function device() {
   const store = new Store(memoryStorage())
-  await store.signIn({ user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: Infinity })
+  await store.account.signIn({
+    user: 'alice',
+    device: '1',
+    access: 'a',
+    refresh: 'r',
+    renewAt: Infinity,
+  })
   const rest = new RestClient(ORIGIN, store, {
     network: createNetwork(),
     exclusively: (body) => body(),
@@ -66,10 +72,10 @@ async function device() {
   })
   const events: LiveEvent[] = []
   const uploader = new Uploader(store, rest, (event) => events.push(event))
-  const queued = async () => (await store.outbox()).messages[0]!
+  const queued = async () => (await store.outbox.all()).messages[0]!
   async function upload(files: (File | FileToSend)[], isEncrypted = false) {
     const peer = { kind: 'direct', name: 'bob' } as const
-    await store.enqueue({
+    await store.outbox.enqueue({
       id: 'm',
       conversation: '0'.repeat(32),
       peer,

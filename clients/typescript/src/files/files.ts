@@ -46,10 +46,9 @@ export class Files {
 
   /** Returns the contents of a pending message's file, for a preview; undefined if they are no longer stored. */
   async pending(messageId: string, index: number): Promise<Blob | undefined> {
-    const file = (await this.#store.outbox()).messages.find(({ id }) => id === messageId)?.files[
-      index
-    ]
-    const blob = file?.uri ? await this.#store.file(file.uri) : file?.blob
+    const file = (await this.#store.outbox.all()).messages.find(({ id }) => id === messageId)
+      ?.files[index]
+    const blob = file?.uri ? await this.#store.files.get(file.uri) : file?.blob
     return blob && withSniffedType(blob)
   }
 
@@ -63,7 +62,7 @@ export class Files {
   ): Promise<Blob> {
     const asset = requireAsset(uri)
     const key = fileKey(uri)
-    const cached = await this.#store.file(uri)
+    const cached = await this.#store.files.get(uri)
     if (cached && cached.size <= maxBytes) return withSniffedType(cached)
     const parts: Blob[] = []
     onProgress?.(0)
@@ -86,7 +85,7 @@ export class Files {
     const blob = await withSniffedType(new Blob(parts))
     // Ignore a failure to cache the file, so that a full disk does not fail the download.
     if (blob.size <= CACHED_FILE_BYTES_MAX)
-      await this.#store.cacheFile(uri, blob, Date.now()).catch(() => {})
+      await this.#store.files.put(uri, blob, Date.now()).catch(() => {})
     return blob
   }
 
@@ -115,7 +114,7 @@ export class Files {
 
   async #open(uri: string, options: DownloadOptions, mustDownload: boolean): Promise<MediaUrl> {
     const asset = requireAsset(uri)
-    if (mustDownload || fileKey(uri) || (await this.#store.file(uri))) {
+    if (mustDownload || fileKey(uri) || (await this.#store.files.get(uri))) {
       const blob = await this.download(uri, options)
       requirePlayable(blob.type)
       return {

@@ -107,10 +107,10 @@ export class Uploader {
           signal,
           onProgress,
           onCreated: (created) =>
-            this.store.saveUploadState(id, index, { at: (at = created), key }),
+            this.store.outbox.saveUploadState(id, index, { at: (at = created), key }),
         },
       )
-      await this.store.finishUpload(id, index, attachmentUri(path, key, file))
+      await this.store.files.finishUpload(id, index, attachmentUri(path, key, file))
       onProgress(1)
     } catch (error) {
       // If the message was discarded, cancel its upload from this tab too. The tab that discarded

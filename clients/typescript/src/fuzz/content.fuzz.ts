@@ -109,7 +109,7 @@ function unlessMalformed<T>(decode: () => T): T | undefined {
 async function storeBodies(bodies: Uint8Array[]): Promise<void> {
   const device = await sharedDevice()
   const store = new Store(memoryStorage())
-  await store.signIn({ user: ME, device: '1', access: '', refresh: '', renewAt: 0 })
+  await store.account.signIn({ user: ME, device: '1', access: '', refresh: '', renewAt: 0 })
   for (const [at, body] of bodies.entries()) {
     const plaintext = { conversation, seq: at + 1, sender: 'mallory', messageId: 'mallory', body }
     const message: Message = {
@@ -129,8 +129,8 @@ async function storeBodies(bodies: Uint8Array[]): Promise<void> {
     ])
   }
   const stored = shareUnchanged(
-    await store.latestMessages(conversation, 50),
-    await store.latestMessages(conversation, 50),
+    await store.history.latest(conversation, 50),
+    await store.history.latest(conversation, 50),
   )
   stored.forEach(assertBounded)
   await serialize(stored)

@@ -182,7 +182,7 @@ export const hostileNode: FuzzTarget<Script> = {
   async run(script) {
     const send = installNode(script)
     const storage = memoryStorage()
-    await new Store(storage).signIn({
+    await new Store(storage).account.signIn({
       user: ME,
       device: '0000000000000001',
       access: 'a',

@@ -137,7 +137,7 @@ test('of several ciphertexts for one message id, only the first is shown, also a
 test('a refusal that overtakes the first attempt does not make the second one plaintext', async () => {
   const { anna, storage } = await startVerified()
   await anna.close()
-  await withStore(storage, (store) => store.enqueue(draft('secret')))
+  await withStore(storage, (store) => store.outbox.enqueue(draft('secret')))
   const { handshake } = await forgeDevice()
   const frames: ClientFrame[] = []
   const connection = {
@@ -197,15 +197,15 @@ test('the conversation list cannot change whom a conversation is with', async ()
   const { conversation } = await view(anna)
   await anna.close()
   await withStore(storage, async (store) => {
-    await store.mergeList([{ ...conversation, peer: { kind: 'direct', name: 'eve' } }])
-    expect((await store.conversation(conversation.id))?.peer).toEqual(conversation.peer)
+    await store.list.merge([{ ...conversation, peer: { kind: 'direct', name: 'eve' } }])
+    expect((await store.conversations.get(conversation.id))?.peer).toEqual(conversation.peer)
   })
 })
 
 test('plaintext stays hidden after signing in again, and there is no false warning', async () => {
   const { anna, storage } = await startVerified()
   await anna.close()
-  await withStore(storage, (store) => store.clearSession())
+  await withStore(storage, (store) => store.account.clearSession())
   node.log.packages.delete('anna/0000000000000001')
   node.log.messages.push(plaintext(3))
   const back = await signIn('anna', storage)

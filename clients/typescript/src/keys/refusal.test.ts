@@ -119,7 +119,7 @@ test('after a refusal that nobody waits for, messages fail until the user cancel
   const peer = peerOf(anna)
   await anna.close()
   // Store only the request, as if the page had been closed right after the user made it.
-  await new Store(storage).requestEncryption(node.log.id, peer)
+  await new Store(storage).encryptionRequests.add(node.log.id, peer)
   let back = await open(storage)
   await eventually(async () => (await view(back)).conversation.encryptionRefused).toMatchObject(
     REFUSED,

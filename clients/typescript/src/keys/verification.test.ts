@@ -218,7 +218,7 @@ test('identity, verifications and warnings outlast a new sign-in', async () => {
   await lie(anna, { type: 'deliver', messages: await joinUnsigned('ben') })
   node.log.packages.delete(`ben/${FORGED_DEVICE}`)
   await anna.close()
-  await new Store(storage).clearSession()
+  await new Store(storage).account.clearSession()
   node.log.packages.delete('anna/0000000000000001')
   const back = await signIn('anna', storage)
   await send(back, 'back')

@@ -66,7 +66,7 @@ export class EncryptedScan {
 
   /** Runs one step of the scan, and returns the delay before the next step. */
   async #step(): Promise<number> {
-    let after = await this.store.encryptedScan()
+    let after = await this.store.list.encryptedScan()
     if (after === null) return Infinity
     if (!this.listener.isIdle()) return STEP_INTERVAL_MS
     // If every entry of the page has been passed on for joining, store the position of the next
@@ -102,6 +102,6 @@ export class EncryptedScan {
   }
 
   #save(after: string | null): Promise<void> {
-    return this.store.saveEncryptedScan(this.me, after, () => this.#isStopped)
+    return this.store.list.saveEncryptedScan(this.me, after, () => this.#isStopped)
   }
 }

@@ -50,7 +50,7 @@ export class EntryFetcher {
   /** Stores entries that a call has fetched, and returns the stored conversations. */
   async merge(me: string, { entries, profiles }: ListResponse): Promise<Conversation[]> {
     const isStale = () => this.context.source.userId !== me
-    const { updates, merged } = await this.context.store.mergeList(entries, { profiles }, isStale)
+    const { updates, merged } = await this.context.store.list.merge(entries, { profiles }, isStale)
     this.context.tabs.broadcast({ kind: 'changed', updates })
     this.context.tabs.request({ kind: 'list', request: { kind: 'merged', entries: merged } })
     return merged.map(({ row }) => row)

@@ -272,7 +272,7 @@ async function start(size: number, prepare = () => {}): Promise<void> {
   prepare()
   storage = countingStorage()
   const session = { user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: Infinity }
-  await new Store(storage).signIn(session)
+  await new Store(storage).account.signIn(session)
   await open()
 }
 
@@ -295,7 +295,7 @@ async function settled<T>(promise: Promise<T>, ms?: number): Promise<T> {
 const loaded = <T>(view: Loadable<T>) => settled(view.load())
 const names = (list = client.conversations.getSnapshot()) =>
   list.conversations.map(({ peer }) => Number(peer.name.slice(1)))
-const rowOf = (number: number) => new Store(storage).conversation(idOf(number))
+const rowOf = (number: number) => new Store(storage).conversations.get(idOf(number))
 const upTo = (length: number) => Array.from({ length }, (_, at) => at)
 const confirmations = () =>
   node.frames.flatMap((frame) => (frame.type === 'confirm' ? [[frame.seq, frame.read]] : []))
@@ -557,7 +557,7 @@ describe('heads', () => {
     await skipTo(500)
     node.change(1, { kind: 'edited', seq: 2, text: 'new' })
     await pass()
-    const stored = await new Store(storage).latestMessages(idOf(1), 3)
+    const stored = await new Store(storage).history.latest(idOf(1), 3)
     expect(stored.map(({ text }) => text)).toEqual(['1', 'new', '3'])
   })
 })

@@ -108,7 +108,7 @@ export interface ListListener {
 export class ListSync {
   readonly #tasks = new Map<string, Task>()
   readonly #expiry = new ExpiryTimer(
-    () => this.store.expiringGroups(),
+    () => this.store.list.expiringGroups(),
     () => this.sync(),
   )
   /**
@@ -163,7 +163,7 @@ export class ListSync {
    * to show.
    */
   async onDialFailed(): Promise<void> {
-    const list = await this.store.listState().catch(() => undefined)
+    const list = await this.store.list.state().catch(() => undefined)
     this.#isStarted = true
     if (list && !isLoaded(list)) this.sync()
     else this.#schedule(0)
@@ -293,7 +293,7 @@ export class ListSync {
 
   async #perform(task: Task, isStale: () => boolean): Promise<void> {
     const { work } = task
-    const list = await this.store.listState()
+    const list = await this.store.list.state()
     switch (work.kind) {
       case 'edits':
         return this.#sendEdits(isStale)
@@ -301,7 +301,8 @@ export class ListSync {
         return this.#catchUp(task, list, isStale)
       case 'entry': {
         const { id, reason } = work
-        if (reason === 'shown' && isCurrent(list, id, await this.store.conversation(id))) return
+        if (reason === 'shown' && isCurrent(list, id, await this.store.conversations.get(id)))
+          return
         const response = await this.rest.conversation(id, this.me)
         if (response) return this.#merge(response, {}, isStale)
         if (reason === 'joined' && task.attempts + 1 < ATTEMPTS_MAX)
@@ -327,7 +328,7 @@ export class ListSync {
    * temporary, this throws, and the remaining edits stay in the queue.
    */
   async #sendEdits(isStale: () => boolean): Promise<void> {
-    for (const edit of await this.store.entryEdits()) {
+    for (const edit of await this.store.list.edits()) {
       if (isStale()) return
       const problem = await this.#sendEdit(edit).then(
         () => undefined,
@@ -336,7 +337,7 @@ export class ListSync {
           throw error
         },
       )
-      const updates = await this.store.completeEdit(edit.id, problem)
+      const updates = await this.store.list.completeEdit(edit.id, problem)
       this.#isUnreadStale = true
       // The edit was already applied locally. If the cluster refused it, fetch the entry to restore
       // the cluster's state. That does not bring back any messages that the edit has deleted from
@@ -357,7 +358,7 @@ export class ListSync {
    */
   async #finishReading(id: ConversationId): Promise<void> {
     await this.listener.readsAnswered(id)
-    const row = await this.store.conversation(id)
+    const row = await this.store.conversations.get(id)
     // Confirm what the user read while offline, unless the conversation is encrypted. The
     // confirmation for an encrypted conversation must list the unreadable messages, so it is not
     // sent until the user reads that conversation again.
@@ -376,8 +377,8 @@ export class ListSync {
       await this.#merge(response, { page: { filter: {}, next, isFirst: true }, token }, isStale)
       isIncomplete = response.isIncomplete
     }
-    const { missing, token } = await this.store.listState()
-    const expiring = await this.store.expiringGroups()
+    const { missing, token } = await this.store.list.state()
+    const expiring = await this.store.list.expiringGroups()
     if (isStale()) return
     if (isIncomplete && !token) this.#onFailed(task, undefined)
     else for (const id of missing) this.#addMissing(id)
@@ -413,7 +414,7 @@ export class ListSync {
     isStale: () => boolean,
   ): Promise<void> {
     const { entries = [], unavailable = [], profiles = [] } = response ?? {}
-    const { updates, merged } = await this.store.mergeList(
+    const { updates, merged } = await this.store.list.merge(
       entries,
       { ...context, unavailable, profiles },
       isStale,
@@ -457,7 +458,7 @@ export class ListSync {
     this.#isUnreadStale = false
     this.#unreadAt = Date.now()
     try {
-      await this.store.saveUnreadTotal(this.me, await this.rest.unread(), isStale)
+      await this.store.list.saveUnreadTotal(this.me, await this.rest.unread(), isStale)
     } catch (error) {
       this.#isUnreadStale = true
       throw error
@@ -470,11 +471,11 @@ export class ListSync {
    * not say whether the user may post.
    */
   async #fetchRole(id: ConversationId, isStale: () => boolean): Promise<void> {
-    const row = await this.store.conversation(id)
+    const row = await this.store.conversations.get(id)
     if (!row || !needsRole(row)) return
     const channel = await this.rest.group(row.peer.name)
     if (isStale()) return
-    await this.store.saveRole(id, channel, lastKnownChange(row))
+    await this.store.conversations.saveRole(id, channel, lastKnownChange(row))
     this.listener.onStoreChanged([])
   }
 }

@@ -82,7 +82,7 @@ export function conversationWindow(
     }
     if (!userId) return { conversations: [], pending: [], loading: false, hasMore: false }
     const wanted = limit
-    const { list, rows, pinnedRows, outbox } = await store.listWindow({
+    const { list, rows, pinnedRows, outbox } = await store.list.window({
       filter,
       limit: wanted + 1,
       since: shownFloor,
@@ -143,7 +143,7 @@ export function unreadTotal(source: ViewSource): Loadable<UnreadSnapshot> {
   const none = { messages: 0, conversations: 0, capped: false }
   return new LiveQuery<UnreadSnapshot>(source, { ...none, loading: true }, async () => {
     if (!source.userId) return { ...none, loading: false }
-    const total = await source.store.unreadTotal()
+    const total = await source.store.list.unreadTotal()
     source.request({ kind: 'list', request: { kind: 'unread' } })
     return { ...none, ...total, loading: !total }
   })

@@ -24,7 +24,7 @@ let cluster: {
 beforeEach(async () => {
   vi.useFakeTimers()
   store = new Store(memoryStorage())
-  await store.signIn({ user: 'anna', device: '1', access: '', refresh: '', renewAt: 0 })
+  await store.account.signIn({ user: 'anna', device: '1', access: '', refresh: '', renewAt: 0 })
   cluster = { me: 'anna', users: new Map(), requests: [], running: 0, mostRunning: 0 }
 })
 afterEach(() => {
@@ -96,7 +96,7 @@ test('each of 1,000 observed profiles is fetched once, 100 in a request', async 
 test('a profile from the conversation list needs no request, until its custom data is wanted', async () => {
   const profile = { userId: 'ben', displayName: 'Ben' }
   cluster.users.set('ben', { ...profile, custom: { floor: 4 } })
-  await store.mergeList([], { profiles: [{ userId: 'ben', profile, fetchedAt: Date.now() }] })
+  await store.list.merge([], { profiles: [{ userId: 'ben', profile, fetchedAt: Date.now() }] })
   const { profiles, watch } = open()
   const { names } = watch('ben')
   await pass(1_000)
@@ -170,7 +170,7 @@ test('nothing is kept of a response that arrives after signing out', async () =>
   const { cache, watch } = open()
   const { names } = watch('ben')
   await pass(LATENCY_MS / 2)
-  await store.clear()
+  await store.account.clear()
   await store.profiles.put('anna', [{ userId: 'ben', profile: undefined, fetchedAt: 1 }])
   cluster.me = undefined
   cache.reset()

@@ -193,7 +193,7 @@ async function writeEncrypted(
 async function writeUnencrypted(store: Store): Promise<void> {
   const conversation = idOf(TEAM)
   const at = Date.now()
-  const { device } = (await store.session())!
+  const { device } = (await store.account.session())!
   const record = (...entries: StoreRecord[]) => store.record(entries, 'anna', device)
   const message = (seq: number, rest: Partial<Message>): Message => ({
     conversation,
@@ -221,7 +221,7 @@ async function writeUnencrypted(store: Store): Promise<void> {
     { kind: 'removed', member: 'dora' },
     { kind: 'retention', seconds: 86_400 },
   ]
-  await store.addGroup({
+  await store.conversations.addGroup({
     ...newConversation(conversation, TEAM),
     title: 'Team',
     memberCount: 2,
@@ -266,7 +266,7 @@ async function writeUnencrypted(store: Store): Promise<void> {
     blob: new Blob(['unsent'], { type: 'text/plain' }),
   }
   for (const id of ['failed', 'sending', 'queued'])
-    await store.enqueue({
+    await store.outbox.enqueue({
       id,
       conversation,
       peer: TEAM,
@@ -280,19 +280,19 @@ async function writeUnencrypted(store: Store): Promise<void> {
     { type: 'renumber', conversation, next: 1 },
     { type: 'tried', id: 'sending' },
   )
-  await store.saveUploadState('queued', 0, { at: '/v1/uploads/1', key: '' })
-  await store.enqueueOp({ id: 'operation', conversation, seq: 2, kind: 'react', text: '👀' })
-  await store.saveDraft(conversation, TEAM, { text: 'unfinished' })
-  await store.cacheFile(FILE_URI, new Blob(['cached'], { type: 'text/plain' }), at)
+  await store.outbox.saveUploadState('queued', 0, { at: '/v1/uploads/1', key: '' })
+  await store.outbox.enqueueOp({ id: 'operation', conversation, seq: 2, kind: 'react', text: '👀' })
+  await store.conversations.saveDraft(conversation, TEAM, { text: 'unfinished' })
+  await store.files.put(FILE_URI, new Blob(['cached'], { type: 'text/plain' }), at)
   await store.profiles.put('anna', [
     { userId: 'ben', profile: { userId: 'ben', displayName: 'Ben', avatar: 'v1' }, fetchedAt: at },
   ])
   await store.profiles.putImage('ben', 'v1', new Blob(['image'], { type: 'image/png' }))
-  await store.updateList('blocked', () => ['eve'])
-  await store.updateList('invitations', () => [
+  await store.account.updateList('blocked', () => ['eve'])
+  await store.account.updateList('invitations', () => [
     { groupId: TEAM.name, token: 'token', expiresAt: at + 86_400_000 },
   ])
-  await store.installationId()
+  await store.account.installationId()
   const { keyId } = ((await store.backup.state()) as { keys: { keyId: string } }).keys
   await store.backup.addDownloads(keyId, 'anna', [{ id: 'v/damaged', content: undefined }])
 }
@@ -302,10 +302,10 @@ async function writeUnencrypted(store: Store): Promise<void> {
  */
 async function writePendingKeys(storage: ClientStorage, log: FakeCluster): Promise<void> {
   const store = new Store(storage)
-  const { device } = (await store.session())!
+  const { device } = (await store.account.session())!
   const plans = groupCluster(['anna', 'ben'], PLANS.name, new Map(log.packages))
   const anna = new TestDevice(plans, 'anna', device, storage)
-  await store.enqueue({
+  await store.outbox.enqueue({
     id: 'sealed',
     conversation: log.id,
     peer: BEN,
@@ -315,7 +315,9 @@ async function writePendingKeys(storage: ClientStorage, log: FakeCluster): Promi
     at: Date.now(),
   })
   await anna.batch(async (keys) => {
-    const sealed = (await keys.encrypt((await store.outbox()).messages.at(-1)!)) as EncryptedPayload
+    const sealed = (await keys.encrypt(
+      (await store.outbox.all()).messages.at(-1)!,
+    )) as EncryptedPayload
     await store.record(
       [
         { type: 'tried', id: 'sealed' },
@@ -325,15 +327,15 @@ async function writePendingKeys(storage: ClientStorage, log: FakeCluster): Promi
       device,
     )
   })
-  const reply = (await store.latestMessages(log.id, 10)).find(({ text }) => text === 'reply')!
-  await store.enqueueOp({
+  const reply = (await store.history.latest(log.id, 10)).find(({ text }) => text === 'reply')!
+  await store.outbox.enqueueOp({
     id: 'relation',
     conversation: log.id,
     seq: reply.seq,
     kind: 'react',
     text: '🙂',
   })
-  await store.requestEncryption(plans.id, PLANS)
+  await store.encryptionRequests.add(plans.id, PLANS)
   anna.encrypt()
   await anna.request()
   anna.close()

@@ -262,22 +262,24 @@ describe.each(FILES)('%s', (name) => {
     })
 
     test('the session, the outbox and the key backup continue', async () => {
-      await store.upgrade()
-      expect(await store.session()).toMatchObject({
+      await store.migrate()
+      expect(await store.account.session()).toMatchObject({
         user: 'anna',
         device: '0000000000000003',
         access: 'anna/0000000000000003',
         refresh: 'refresh',
       })
-      expect([await store.resumeToken(), isLoaded(await store.listState())]).toEqual([
+      expect([await store.account.resumeToken(), isLoaded(await store.list.state())]).toEqual([
         'resume',
         true,
       ])
-      expect(await store.installationId()).toBe(fixture.indexedDb.stores.meta!.installation)
-      expect(await store.list('invitations')).toMatchObject([{ groupId: 'team', token: 'token' }])
+      expect(await store.account.installationId()).toBe(fixture.indexedDb.stores.meta!.installation)
+      expect(await store.account.list('invitations')).toMatchObject([
+        { groupId: 'team', token: 'token' },
+      ])
       expect(await store.keys.requests()).toMatchObject([{ id: idOf(PLANS), peer: PLANS }])
 
-      await store.enqueue({
+      await store.outbox.enqueue({
         id: 'new',
         conversation: idOf(TEAM),
         peer: TEAM,
@@ -286,7 +288,7 @@ describe.each(FILES)('%s', (name) => {
         files: [],
         at: 0,
       })
-      const { messages, ops } = await store.outbox()
+      const { messages, ops } = await store.outbox.all()
       expect(messages).toMatchObject([
         { id: 'failed' },
         { id: 'sending', order: 1, tried: true },
@@ -330,14 +332,14 @@ describe.each(FILES)('%s', (name) => {
       ]
       await storage.transaction('write', (tx) => tx.put('meta', 'earlyChanges', row))
       await store.record([{ type: 'stored', id: 'sending', seq: 4, at: 1, order: 1 }], 'anna', '')
-      expect(await store.latestMessages(conversation, 1)).toMatchObject([
+      expect(await store.history.latest(conversation, 1)).toMatchObject([
         { messageId: 'sending', deleted: true, text: '' },
       ])
     })
 
     test('deleting an encrypted edit and a reaction reverts their target', async () => {
       const conversation = idOf(BEN)
-      const relations = (await store.latestMessages(conversation, 10)).filter(
+      const relations = (await store.history.latest(conversation, 10)).filter(
         ({ relation }) => relation,
       )
       const changes = relations.map(({ seq, sender }, at) => ({
@@ -350,7 +352,7 @@ describe.each(FILES)('%s', (name) => {
       }))
       await store.record([{ type: 'changes', changes }], 'anna', '')
       expect(
-        await store.latestMessages(conversation, 1, relations[0]!.relation!.seq + 1),
+        await store.history.latest(conversation, 1, relations[0]!.relation!.seq + 1),
       ).toMatchObject([{ text: 'draft', edits: 0, reactions: [] }])
     })
 
@@ -369,7 +371,7 @@ describe.each(FILES)('%s', (name) => {
             unapprovedDevices: [warning],
           })
         })
-        await store.upgrade()
+        await store.migrate()
         // Ben's second device, which he has not approved, made the last handshake.
         const last = fixture.undelivered[1]!
         log.epoch = last.sealed!.epoch
@@ -394,7 +396,7 @@ describe.each(FILES)('%s', (name) => {
         ])
         if (!hasIdentity) return
         expect((await store.keys.identity()).state).toBe('approved')
-        const warnings = (await store.conversation(log.id))!.unapprovedDevices!
+        const warnings = (await store.conversations.get(log.id))!.unapprovedDevices!
         expect(warnings.map(({ device }) => device).sort()).toEqual([last.device, warning.device])
       },
     )

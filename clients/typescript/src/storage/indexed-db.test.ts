@@ -41,11 +41,11 @@ test.each([
 
 test('the writes of a leader that resigned at the freeze are dropped', async () => {
   const store = new Store(storage)
-  await store.signIn({ user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: 0 })
+  await store.account.signIn({ user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: 0 })
   for (const write of [
     (isStale: () => boolean) =>
       store.record([{ type: 'resume', token: 'stale' }], 'alice', '1', isStale),
-    (isStale: () => boolean) => store.mergeList([], { token: 'token' }, isStale),
+    (isStale: () => boolean) => store.list.merge([], { token: 'token' }, isStale),
   ]) {
     let hasResigned = false
     await write(() => {
@@ -55,7 +55,7 @@ test('the writes of a leader that resigned at the freeze are dropped', async () 
       return false
     })
   }
-  expect([await store.resumeToken(), (await store.listState()).token]).toEqual(['', ''])
+  expect([await store.account.resumeToken(), (await store.list.state()).token]).toEqual(['', ''])
 })
 
 test('a frozen page starts no transaction until it resumes', async () => {
