@@ -189,7 +189,7 @@ export class Client {
     this.#network = createNetwork(ca)
     this.#store = new Store(storage)
     this.#tabs = new Tabs(storage.sharedName, (event) => this.#onTabEvent(event))
-    this.#rest = new RestClient(origin, this.#store, {
+    this.#rest = new RestClient(origin, this.#store.account, {
       network: this.#network,
       provider: token && { userId: userId!, token },
       exclusively: (body) => this.#tabs.exclusively(body),
@@ -241,7 +241,7 @@ export class Client {
     this.#profileCache = new ProfileCache({
       store: this.#store.profiles,
       me: () => (this.#closing ? undefined : this.userId),
-      fetch: (users) => this.#rest.users(users),
+      fetch: (users) => this.#rest.people.users(users),
       report: this.#source.report,
     })
     this.profiles = new Profiles({
@@ -263,7 +263,7 @@ export class Client {
     const verifier = new Verifier({
       source: this.#source,
       store: this.#store.keys,
-      rest: this.#rest,
+      api: this.#rest.keys,
       call: this.#callKeys,
       requireUser,
     })
@@ -288,7 +288,7 @@ export class Client {
     const client = new Client(options)
     try {
       await client.#store.migrate()
-      await client.#rest.start()
+      await client.#rest.sessions.start()
       client.#isOpen = true
       await client.#reloadSession()
       return client
@@ -338,7 +338,7 @@ export class Client {
       this.#activity.clear()
       this.#profileCache.reset()
       this.#changed()
-      this.#rest.close()
+      this.#rest.transport.close()
       this.#network.close()
       this.#store.close()
     })())
@@ -348,13 +348,13 @@ export class Client {
 
   /** Creates an account and signs in. Rejects with `not_allowed` if registration is closed. */
   async register(userId: string, password: string, deviceName?: string): Promise<void> {
-    await this.#rest.register(userId, password)
+    await this.#rest.sessions.register(userId, password)
     await this.signIn(userId, password, deviceName)
   }
 
   /** Signs in with a password, as a new device. Erases the stored data of any other user. */
   async signIn(userId: string, password: string, deviceName = ''): Promise<void> {
-    await this.#store.account.signIn(await this.#rest.signIn(userId, password, deviceName))
+    await this.#store.account.signIn(await this.#rest.sessions.signIn(userId, password, deviceName))
     // Unsent messages exist only in this storage, so ask the browser not to evict it.
     if (canShare()) void navigator.storage?.persist?.()
     this.#tabs.broadcast({ kind: 'session' })
@@ -363,7 +363,7 @@ export class Client {
 
   /** Ends the session and erases all of its local data, in every tab. Ask `keyBackup.wouldLoseHistory` first. */
   async signOut(): Promise<void> {
-    await this.#rest.signOut()
+    await this.#rest.sessions.signOut()
     this.#tabs.broadcast({ kind: 'session' })
     await this.#reloadSession()
   }
@@ -533,10 +533,10 @@ export class Client {
         const isAllowed = await this.#allowsPartials(id, atStart).catch((error: unknown) =>
           this.#report(error),
         )
-        if (isAllowed) await this.#rest.sendPartial(to, messageId, text).catch(ignore)
+        if (isAllowed) await this.#rest.messages.sendPartial(to, messageId, text).catch(ignore)
         return isAllowed === true
       },
-      withdraw: () => this.#rest.withdrawPartial(to, messageId).then(ignore, ignore),
+      withdraw: () => this.#rest.messages.withdrawPartial(to, messageId).then(ignore, ignore),
     })
     const stopListening = this.on('partial', (partial) => {
       if (partial.conversation === id && partial.messageId === messageId && !partial.text)
@@ -745,7 +745,7 @@ export class Client {
       case 'connection':
         // Send this tab's REST calls to the node that the leader tab is connected to. The node that
         // was configured first may be gone.
-        this.#rest.baseUrl = update.origin ?? this.#rest.origin
+        this.#rest.transport.baseUrl = update.origin ?? this.#rest.transport.origin
         if (update.state === 'off')
           return this.#setConnection({
             status: 'offline',

@@ -68,7 +68,7 @@ const answerWithMessage = (over?: object) =>
 
 async function fetchList(entry: object) {
   answerWith({ conversations: [jsonEntry(entry)] })
-  return (await rest.conversations({}, 'ann')).entries
+  return (await rest.list.page({}, 'ann')).entries
 }
 
 function receive(frame: MessageInitShape<typeof pb.ServerFrameSchema>['frame']) {
@@ -90,7 +90,7 @@ beforeEach(async () => {
   })
   await store.list.merge([{ ...newConversation(WITH_BEN, direct('ben')), encrypted: true }])
   await deliver(message({ encryption: 'opened' }))
-  rest = new RestClient('https://chat.example', store, {
+  rest = new RestClient('https://chat.example', store.account, {
     network: createNetwork(),
     exclusively: (body) => body(),
     onSessionChanged() {},
@@ -157,31 +157,33 @@ test('plaintext does not replace an encrypted message that this device cannot re
 
 test('history and threads are refused if they have a message of another conversation', async () => {
   answerWithMessage({ conversationId: WITH_EVE, senderId: 'eve' })
-  await expect(rest.history(WITH_BEN, { before: 9 }, 'ann')).rejects.toMatchObject(INVALID)
-  await expect(rest.thread(WITH_BEN, 1, {}, 'ann')).rejects.toMatchObject(INVALID)
+  await expect(rest.messages.history(WITH_BEN, { before: 9 }, 'ann')).rejects.toMatchObject(INVALID)
+  await expect(rest.messages.thread(WITH_BEN, 1, {}, 'ann')).rejects.toMatchObject(INVALID)
 })
 
 test('the thread of an encrypted conversation has no plaintext', async () => {
   answerWithMessage()
-  expect(await listThread(store, rest, 'ann', WITH_BEN, 5, {})).toMatchObject({ messages: [] })
+  expect(await listThread(store, rest.messages, 'ann', WITH_BEN, 5, {})).toMatchObject({
+    messages: [],
+  })
 })
 
 test('a search hit is refused if its users are not those of its conversation', async () => {
   for (const conversationId of [WITH_EVE, BEN_AND_EVE]) {
     answerWithMessage({ conversationId, receiverId: 'eve' })
-    await expect(rest.search('forged', 'ann')).rejects.toMatchObject(INVALID)
+    await expect(rest.messages.search('forged', 'ann')).rejects.toMatchObject(INVALID)
   }
 })
 
 test('a search has no hit of a node in an encrypted conversation that the user has left', async () => {
   await store.conversations.update(WITH_BEN, { left: true })
   answerWithMessage()
-  expect((await search(store, rest, 'ann', 'forged', {})).messages).toEqual([])
+  expect((await search(store, rest.messages, 'ann', 'forged', {})).messages).toEqual([])
 })
 
 test('a group is refused if it has the id of another conversation', async () => {
   answerWith({ groupId: 'team', conversationId: WITH_BEN })
-  await expect(rest.createGroup({})).rejects.toMatchObject(INVALID)
+  await expect(rest.people.createGroup({})).rejects.toMatchObject(INVALID)
 })
 
 test.each([

@@ -170,7 +170,7 @@ export class Engine {
         this.#inBackground(this.#confirmOfflineReads())
       },
     })
-    this.#scan = new EncryptedScan(session.user, store, rest, {
+    this.#scan = new EncryptedScan(session.user, store, rest.list, {
       isIdle: () =>
         this.#keys?.keyring.isWanted === this.#keys?.keyring.isReady &&
         !this.#keys?.keyring.failure &&
@@ -624,7 +624,7 @@ export class Engine {
 
   async #runKeyRequest(request: NumberedRequest, keys: Keys): Promise<void> {
     this.#keyRequestsInFlight += 1
-    const response = await this.rest.executeKeyRequest(request, this.me)
+    const response = await this.rest.keys.execute(request, this.me)
     // The refusal may mean that the conversation no longer exists. Fetch its list entry to find
     // out. Otherwise the messages that are queued for a deleted conversation would wait for keys
     // forever.
@@ -650,7 +650,7 @@ export class Engine {
         this.#disconnect()
         break
       case 'invalidateToken':
-        this.rest.invalidateToken(this.#token)
+        this.rest.sessions.invalidateToken(this.#token)
         break
       case 'refreshToken':
         void this.#refreshToken()
@@ -690,12 +690,12 @@ export class Engine {
     let conn: Connection | undefined
     try {
       const origins = addresses.map((address) =>
-        address ? `https://${address}` : this.rest.origin,
+        address ? `https://${address}` : this.rest.transport.origin,
       )
       conn = await connect(origins, (origin) => this.rest.webTransport(origin), this.network)
       // If the token is due for a refresh, refresh it at the node that has just accepted the
       // connection.
-      const session = await this.rest.session(conn.origin)
+      const session = await this.rest.sessions.current(conn.origin)
       const resume = await this.store.account.resumeToken()
       // Use the connection only if the session still belongs to this engine's device. A session of
       // another device gets a new engine.
@@ -740,7 +740,7 @@ export class Engine {
 
   /** Refreshes the access token for all tabs. */
   async #refreshToken(): Promise<void> {
-    const session = await this.rest.session().catch(() => undefined)
+    const session = await this.rest.sessions.current().catch(() => undefined)
     if (session?.device !== this.session.device) return
     // If the token is a JWT from an external issuer, the node closes the connection when the token
     // expires, so send it the new token. An access token that the cluster issued needs no such

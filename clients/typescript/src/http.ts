@@ -1,8 +1,9 @@
 // HTTP requests with a timeout, and their errors. Shared by the chat client and the backend client.
 
 import { boundCount, boundName, boundText, TIMER_MS_MAX } from './bounds.js'
-import { invalid, invalidResponse, localProblem, SynodError, type Problem } from './errors.js'
+import { invalid, invalidResponse, localProblem, SynodError } from './errors.js'
 import type { Network } from './network.js'
+import type { Schemas } from './routes.js'
 import { throwIfAborted } from './runtime.js'
 
 export const REQUEST_TIMEOUT_MS = 10_000
@@ -34,6 +35,26 @@ export function parseOrigin(url: string): string {
 export function pathSegment(field: string, id: unknown): string {
   if (typeof id !== 'string' || /^\.{0,2}$/.test(id)) throw invalid(field, 'must be an id')
   return encodeURIComponent(id)
+}
+
+/**
+ * Returns the path and the query of a request to a route such as `/v1/groups/{group}`. It omits the
+ * query parameters without a value, and repeats one whose value is an array.
+ *
+ * If a placeholder's value is not an id, the error names the placeholder, or its entry in `fields`.
+ */
+export function requestTarget(
+  template: string,
+  { path, query }: { path?: object | undefined; query?: object | undefined },
+  fields: Record<string, string> = {},
+): string {
+  const filled = template.replace(/\{(\w+)\}/g, (_, name: string) =>
+    pathSegment(fields[name] ?? name, (path as Record<string, unknown> | undefined)?.[name]),
+  )
+  const parameters = Object.entries(query ?? {}).flatMap(([name, value]) =>
+    [value ?? []].flat().map((item) => [name, String(item)]),
+  )
+  return parameters.length > 0 ? `${filled}?${new URLSearchParams(parameters)}` : filled
 }
 
 /** The most users that one request adds to a channel. */
@@ -115,20 +136,27 @@ export function unreachable(cause: unknown): SynodError {
   )
 }
 
+/** A response whose body is described as `Body`. */
+export interface JsonResponse<Body> extends Response {
+  json(): Promise<Body>
+}
+
 /**
  * Reads a JSON body, limits the length of the names in it, and passes it to `convert`.
  *
  * If the body is malformed or too complex, or if `convert` throws, this rejects as if the response
  * had been lost: the outcome of the request is unknown.
  */
-export async function readJson<Body, Result = Body>(
-  response: Response,
-  convert = (body: Body) => body as unknown as Result,
-): Promise<Result> {
+export function readJson<Body>(response: JsonResponse<Body>): Promise<Body>
+export function readJson<Body, Result>(
+  response: JsonResponse<Body>,
+  convert: (body: Body) => Result,
+): Promise<Result>
+export async function readJson(response: Response, convert = (body: unknown) => body) {
   try {
     const text = await response.text()
     checkComplexity(text)
-    const body = JSON.parse(text) as Body
+    const body: unknown = JSON.parse(text)
     boundNames(body)
     return convert(body)
   } catch (cause) {
@@ -173,13 +201,7 @@ function boundNames(value: unknown): void {
 export async function readError(response: Response): Promise<SynodError> {
   const { status } = response
   const requestId = response.headers.get('x-request-id') ?? undefined
-  const found = (await readJson(response).catch(() => undefined)) as
-    | (Pick<Problem, 'code' | 'detail' | 'retryable' | 'field'> & {
-        retry_after_ms?: number
-        expected?: number
-        line?: number
-      })
-    | undefined
+  const found = await readJson<Schemas['Problem']>(response).catch(() => undefined)
   if (typeof found?.code !== 'string') {
     return new SynodError(
       localProblem('unavailable', `The server answered ${status}.`, {

@@ -5,7 +5,7 @@
 
 import { localProblem, SynodError } from './errors.js'
 import { group, type Peer } from './ids.js'
-import { groupPath, type RestClient } from './rest.js'
+import type { RestClient } from './rest.js'
 import type { Store } from './store.js'
 
 /** Whoever has `token` can join until `expiresAt`, in milliseconds since the Unix epoch. */
@@ -41,12 +41,10 @@ export class Invitations {
    * owner or admin.
    */
   async create(groupId: string, { ttlSeconds }: { ttlSeconds?: number } = {}): Promise<Invitation> {
-    const path = `${groupPath(groupId)}/invitations`
-    const { token, expiresAt } = await this.rest.call<{ token: string; expiresAt: string }>(
-      'POST',
-      path,
-      { ttl: ttlSeconds },
-    )
+    const { token, expiresAt } = await this.rest.call('post', '/v1/groups/{group}/invitations', {
+      path: { group: groupId },
+      body: { ttl: ttlSeconds },
+    })
     const invitation = { groupId, token, expiresAt: Date.parse(expiresAt) }
     await this.store.account.updateList('invitations', (all) =>
       [invitation, ...all.filter((old) => old.token !== token)].slice(0, REMEMBERED_MAX),
@@ -67,7 +65,7 @@ export class Invitations {
    */
   async revoke(token: string): Promise<void> {
     await this.rest
-      .call('DELETE', `/v1/invitations/${checkToken(token)}`)
+      .call('delete', '/v1/invitations/{invitation}', { path: { invitation: checkToken(token) } })
       .catch((error: unknown) => {
         if (!(error instanceof SynodError) || error.code !== 'invitation_expired') throw error
       })
@@ -84,13 +82,15 @@ export class Invitations {
    * the invitation was created.
    */
   async preview(token: string): Promise<InvitationPreview> {
-    return this.rest.call('GET', `/v1/invitations/${checkToken(token)}`)
+    return this.rest.call('get', '/v1/invitations/{invitation}', {
+      path: { invitation: checkToken(token) },
+    })
   }
 
   /** Joins the group or channel. It has no effect if the user is already a member. */
   async accept(token: string): Promise<Peer> {
-    const { groupId } = await this.rest.call<{ groupId: string }>('POST', '/v1/invitations', {
-      token: checkToken(token),
+    const { groupId } = await this.rest.call('post', '/v1/invitations', {
+      body: { token: checkToken(token) },
     })
     await this.onJoined(groupId).catch(() => {}) // The connection reports the new conversation too.
     return group(groupId)

@@ -3,6 +3,7 @@
 import { SynodError } from './errors.js'
 import { LiveQuery, type ChangeSource } from './observable.js'
 import type { RestClient } from './rest.js'
+import type { Narrowed, Schemas } from './routes.js'
 import type { Store } from './store.js'
 import type { Loadable, Policies, PolicySnapshot } from './types.js'
 
@@ -41,11 +42,12 @@ export function observePolicies(
     fetchedFor = me
     fetchAt = Date.now() + FRESH_MS
     try {
-      const fetched = await rest.call<Policies>('GET', '/v1/policies').catch((error: unknown) => {
+      const fetched = await rest.call('get', '/v1/policies').catch((error: unknown) => {
         if (error instanceof SynodError && error.status === 404) return DEFAULTS
         throw error
       })
-      await source.store.account.savePolicies(me, { ...DEFAULTS, ...fetched })
+      const policies = fetched as Narrowed<Schemas['UserPolicies'], Policies>
+      await source.store.account.savePolicies(me, { ...DEFAULTS, ...policies })
       onSaved()
     } catch (error) {
       fetchAt = Date.now() + RETRY_DELAY_MS

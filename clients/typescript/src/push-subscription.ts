@@ -26,12 +26,6 @@ interface WorkerSubscription {
   unsubscribe(): Promise<boolean>
 }
 
-interface RegistrationList {
-  registrations: { id: string; kind: string; deviceId: string }[]
-  /** In base64url. */
-  applicationServerKey: string | null
-}
-
 /** Web Push for this device. See also `client.setBackground`. */
 export class PushSubscriber {
   /** Set once push was enabled through this client. */
@@ -39,7 +33,7 @@ export class PushSubscriber {
   #lastCall: Promise<unknown> = Promise.resolve()
 
   /** @internal */
-  constructor(private readonly rest: Pick<RestClient, 'call' | 'session'>) {}
+  constructor(private readonly rest: Pick<RestClient, 'call' | 'sessions'>) {}
 
   /**
    * Subscribes a `ServiceWorkerRegistration` with an active worker to Web Push, and registers the
@@ -60,7 +54,7 @@ export class PushSubscriber {
       // Unsubscribe in the browser first, because that stops the notifications even if the cluster
       // cannot be reached.
       await inBrowser(async () => (await worker.pushManager?.getSubscription())?.unsubscribe())
-      if (await this.rest.session()) await this.#remove((await this.#list()).ids)
+      if (await this.rest.sessions.current()) await this.#remove((await this.#list()).ids)
     })
   }
 
@@ -68,7 +62,7 @@ export class PushSubscriber {
   isEnabled(worker: PushWorker): Promise<boolean> {
     return this.#inOrder(async () => {
       const subscription = await inBrowser(async () => worker.pushManager?.getSubscription())
-      if (!subscription || !(await this.rest.session())) return false
+      if (!subscription || !(await this.rest.sessions.current())) return false
       const { key, ids } = await this.#list()
       return ids.length > 0 && keyOf(subscription) === key
     })
@@ -101,15 +95,12 @@ export class PushSubscriber {
       await existing?.unsubscribe() // It belongs to another cluster.
       return pushManager.subscribe({ userVisibleOnly: true, applicationServerKey: key })
     })
-    const { endpoint, keys } = subscription.toJSON()
+    const { endpoint = '', keys = {} } = subscription.toJSON()
     // Register the subscription, and then remove this device's other registrations. If this
     // subscription is already registered, the cluster returns its existing id, so that registration
     // is kept.
-    const { id } = await this.rest.call<{ id: string }>('POST', '/v1/push', {
-      kind: 'webpush',
-      endpoint,
-      p256dh: keys?.p256dh,
-      auth: keys?.auth,
+    const { id } = await this.rest.call('post', '/v1/push', {
+      body: { kind: 'webpush', endpoint, p256dh: keys.p256dh ?? '', auth: keys.auth ?? '' },
     })
     this.#enabled = { worker, user }
     await this.#remove(ids.filter((other) => other !== id))
@@ -117,12 +108,9 @@ export class PushSubscriber {
 
   /** Returns the VAPID key and the ids of this device's Web Push registrations. */
   async #list(): Promise<{ user: string; key: string | null; ids: string[] }> {
-    const session = await this.rest.session()
+    const session = await this.rest.sessions.current()
     if (!session) throw new SynodError(SIGNED_OUT)
-    const { registrations, applicationServerKey } = await this.rest.call<RegistrationList>(
-      'GET',
-      '/v1/push',
-    )
+    const { registrations, applicationServerKey } = await this.rest.call('get', '/v1/push')
     const own = registrations.filter(
       ({ kind, deviceId }) => kind === 'webpush' && deviceId === session.device,
     )
@@ -131,9 +119,11 @@ export class PushSubscriber {
 
   async #remove(ids: string[]): Promise<void> {
     for (const id of ids) {
-      await this.rest.call('DELETE', `/v1/push/${id}`).catch((error: unknown) => {
-        if (!(error instanceof SynodError && error.code === 'no_such_registration')) throw error
-      })
+      await this.rest
+        .call('delete', '/v1/push/{push}', { path: { push: id } })
+        .catch((error: unknown) => {
+          if (!(error instanceof SynodError && error.code === 'no_such_registration')) throw error
+        })
     }
   }
 

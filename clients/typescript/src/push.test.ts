@@ -21,13 +21,17 @@ function setUp() {
     lastId: 0,
     rows: [{ id: 'phone', kind: 'webpush', deviceId: 'd0', endpoint: 'phone' }],
   }
-  const call = async (method: string, path: string, body: { endpoint: string }) => {
-    if (method === 'GET')
+  const call = async (
+    method: string,
+    _: string,
+    options: { path: { push: string }; body: { endpoint: string } },
+  ) => {
+    if (method === 'get')
       return { registrations: [...cluster.rows], applicationServerKey: cluster.key }
-    if (method === 'DELETE')
-      return void (cluster.rows = cluster.rows.filter(({ id }) => path !== `/v1/push/${id}`))
+    if (method === 'delete')
+      return void (cluster.rows = cluster.rows.filter(({ id }) => id !== options.path.push))
     const deviceId = cluster.session.device
-    const { endpoint } = body
+    const { endpoint } = options.body
     const row = cluster.rows.find(
       (other) => other.endpoint === endpoint && other.deviceId === deviceId,
     ) ?? { id: `r${++cluster.lastId}`, kind: 'webpush', deviceId, endpoint }
@@ -57,7 +61,7 @@ function setUp() {
   }
   const push = new PushSubscriber({
     call,
-    session: async () => cluster.session,
+    sessions: { current: async () => cluster.session },
   } as unknown as RestClient)
   return {
     cluster,

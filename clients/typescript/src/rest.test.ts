@@ -43,7 +43,7 @@ function shared(first?: Session): Store {
 const lock = new Tabs(undefined, () => {})
 function tab(store: Store, token?: TokenProvider): RestClient {
   const provider = token && { userId: 'alice', token }
-  return new RestClient(ORIGIN, store, {
+  return new RestClient(ORIGIN, store.account, {
     network: createNetwork(),
     provider,
     exclusively: (body) => lock.exclusively(body),
@@ -92,11 +92,11 @@ test('a one-minute token is refreshed in its last quarter, regardless of clock s
     const tokens = new Tokens(ahead)
     stubFetch(() => tokens.next())
     const rest = tab(shared(session(0)))
-    expect((await rest.session())?.access).toBe('access 1')
+    expect((await rest.sessions.current())?.access).toBe('access 1')
     vi.setSystemTime(NOW + 44_000)
-    expect((await rest.session())?.access).toBe('access 1')
+    expect((await rest.sessions.current())?.access).toBe('access 1')
     vi.setSystemTime(NOW + 46_000)
-    expect((await rest.session())?.access).toBe('access 2')
+    expect((await rest.sessions.current())?.access).toBe('access 2')
   }
 })
 
@@ -104,11 +104,11 @@ test('a failed refresh signs out only if the cluster refuses the token', async (
   const store = shared(session(0))
   for (const status of [200, 403, 408, 429, 502]) {
     stubFetch(() => new Response('<html>', { status }))
-    await expect(tab(store).session()).rejects.toThrow()
+    await expect(tab(store).sessions.current()).rejects.toThrow()
     expect(await store.account.session()).toEqual(session(0))
   }
   stubFetch(() => problem(401, 'stale_refresh'))
-  await tab(store).session()
+  await tab(store).sessions.current()
   expect(await store.account.session()).toBeUndefined()
 })
 
@@ -116,7 +116,9 @@ test('only one tab refreshes the token, and the others wait', async () => {
   const tokens = new Tokens()
   stubFetch(() => tokens.next())
   const store = shared(session(0))
-  const all = await Promise.all([tab(store), tab(store), tab(store)].map((one) => one.session()))
+  const all = await Promise.all(
+    [tab(store), tab(store), tab(store)].map((one) => one.sessions.current()),
+  )
   expect(all.map((one) => one?.access)).toEqual(['access 1', 'access 1', 'access 1'])
   expect(tokens.given).toBe(1)
 })
@@ -131,7 +133,7 @@ test('a call with a rejected token is retried once with a new one', async () => 
       ? new Response('{"sessions":[]}')
       : problem(401, 'unauthenticated')
   })
-  expect(await tab(shared(session(Infinity))).devices()).toEqual([])
+  expect(await tab(shared(session(Infinity))).call('get', '/v1/sessions')).toEqual({ sessions: [] })
   expect(shown).toEqual(['Bearer old', 'Bearer access 1'])
 })
 
@@ -172,15 +174,15 @@ test('a minted session is requested once, refreshed, and replaced only when it h
     }
   }
   const store = shared()
-  await Promise.all([tab(store, mint).start(), tab(store, mint).start()])
+  await Promise.all([tab(store, mint).sessions.start(), tab(store, mint).sessions.start()])
   vi.setSystemTime(NOW + 50_000)
-  expect(await tab(store, mint).session()).toMatchObject({
+  expect(await tab(store, mint).sessions.current()).toMatchObject({
     device: deviceId(1),
     access: 'access 1',
   })
   hasEnded = true
   vi.setSystemTime(NOW + 100_000)
-  expect(await tab(store, mint).session()).toMatchObject({ device: deviceId(2) })
+  expect(await tab(store, mint).sessions.current()).toMatchObject({ device: deviceId(2) })
   expect(reasons).toEqual(['start', 'rejected'])
 })
 
@@ -191,11 +193,11 @@ test('an issuer is asked before expiry and after a rejection, always for the sam
   const rest = tab(store, (request) =>
     jwt({ device: request.installationId, jti: requests.push(request) }),
   )
-  await rest.start()
+  await rest.sessions.start()
   await store.record([{ type: 'resume', token: 'kept' }], 'alice', '')
   vi.setSystemTime(NOW + 50_000)
-  rest.invalidateToken((await rest.session())!.access)
-  await rest.session()
+  rest.sessions.invalidateToken((await rest.sessions.current())!.access)
+  await rest.sessions.current()
   expect(requests).toEqual(
     ['start', 'expiring', 'rejected'].map((reason) => ({
       reason,
@@ -207,14 +209,14 @@ test('an issuer is asked before expiry and after a rejection, always for the sam
 
 test('a failing callback keeps the session, null ends it, and the token of another user is refused', async () => {
   const store = shared({ ...session(0), refresh: '' })
-  await expect(tab(store, () => Promise.reject(new Error('down'))).session()).rejects.toMatchObject(
-    { code: 'token_unavailable', retryable: true },
-  )
-  await expect(tab(store, () => jwt({ sub: 'eve' })).session()).rejects.toMatchObject({
+  await expect(
+    tab(store, () => Promise.reject(new Error('down'))).sessions.current(),
+  ).rejects.toMatchObject({ code: 'token_unavailable', retryable: true })
+  await expect(tab(store, () => jwt({ sub: 'eve' })).sessions.current()).rejects.toMatchObject({
     field: 'token',
   })
   expect(await store.account.session()).toBeDefined()
-  expect(await tab(store, () => null).session()).toBeUndefined()
+  expect(await tab(store, () => null).sessions.current()).toBeUndefined()
   expect(await store.account.session()).toBeUndefined()
 })
 
@@ -238,7 +240,7 @@ test('each key package comes with the device that published it', async () => {
     device: `of ${user}`,
     bytes: new TextEncoder().encode(user),
   }))
-  expect(await tab(shared(session(Infinity))).executeKeyRequest(request, 'alice')).toEqual({
+  expect(await tab(shared(session(Infinity))).keys.execute(request, 'alice')).toEqual({
     kind: 'roster',
     members: ['alice', 'ben', 'cleo'],
     packages,
@@ -281,7 +283,7 @@ function upload(addresses: string[], progress: (part: number) => void = () => {}
   const onCreated = async (at: string) => {
     addresses.push(at)
   }
-  return tab(shared(session(Infinity))).upload(
+  return tab(shared(session(Infinity))).files.upload(
     new Blob([BYTES]),
     { name: '写真.png', type: 'image/png' },
     { resumeFrom: addresses.at(-1), onCreated, onProgress: progress },

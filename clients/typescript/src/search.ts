@@ -7,7 +7,7 @@
 import { invalid, SynodError } from './errors.js'
 import { cursorOf } from './list/state.js'
 import { isControl, isReadable, type Conversation, type Message } from './records.js'
-import type { RestClient } from './rest.js'
+import type { MessageApi } from './rest/messages.js'
 import { throwIfAborted } from './runtime.js'
 import type { Store } from './store.js'
 import { parseQuery } from './tokenizer.js'
@@ -30,7 +30,7 @@ const nameOf = ({ conversation, seq }: Position) => `${conversation}-${seq}`
 
 export async function search(
   store: Store,
-  rest: Pick<RestClient, 'search'>,
+  api: Pick<MessageApi, 'search'>,
   me: string,
   query: string,
   { conversation, deviceOnly, signal, after }: SearchOptions,
@@ -103,7 +103,7 @@ export async function search(
   const before = after?.before ?? ''
   const request = deviceOnly
     ? undefined
-    : rest.search(query, me, before, conversation).catch((error: unknown) => {
+    : api.search(query, me, before, conversation).catch((error: unknown) => {
         if (error instanceof SynodError) return error
         throw error
       })

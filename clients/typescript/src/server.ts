@@ -19,56 +19,32 @@ import {
   fetchResponse,
   memberBatches,
   parseOrigin,
-  pathSegment,
   readError,
   REQUEST_TIMEOUT_MS,
+  requestTarget,
   unreachable,
 } from './http.js'
 import { checkName, generateId } from './ids.js'
 import type { Network } from './network.js'
 import { assetId } from './records.js'
+import type {
+  Body,
+  Operation,
+  Parameter,
+  PathWith,
+  Query,
+  Result,
+  RouteArguments,
+  Schemas,
+} from './routes.js'
 
 export { SynodError, type Problem } from './errors.js'
 export { limitGraphemes } from './text.js'
 export type { components, ImportLine, ImportResult, ImportSource, paths, RawBody }
 
-export type Schemas = components['schemas']
-type Method = 'get' | 'put' | 'post' | 'patch' | 'delete'
-type Operation<Path extends keyof paths, M extends Method> = NonNullable<paths[Path][M]>
-/** The paths that have this method. */
-type PathWith<M extends Method> = {
-  [Path in keyof paths]: [Operation<Path, M>] extends [never] ? never : Path
-}[keyof paths]
-/**
- * The type of a request's or response's content: its JSON value, `Other` if the content is not
- * JSON, or `void` if there is none.
- */
-type Content<Part, Other> = Part extends { content: { 'application/json': infer Value } }
-  ? Value
-  : Part extends { content: object }
-    ? Other
-    : void
-type Parameter<Op, Kind extends string> = Op extends { parameters: infer All }
-  ? Kind extends keyof All
-    ? NonNullable<All[Kind]>
-    : never
-  : never
+export type { Body, Query, Result, RouteArguments, Schemas }
 
-/** The body of a route's request: its JSON, or else a `RawBody`. */
-export type Body<Path extends keyof paths, M extends Method> =
-  Operation<Path, M> extends { requestBody?: infer Part }
-    ? Content<NonNullable<Part>, RawBody>
-    : never
-/** The query parameters of a route. */
-export type Query<Path extends keyof paths, M extends Method> = Parameter<
-  Operation<Path, M>,
-  'query'
->
-/** The body of a route's successful response: its JSON, or else a `Blob`. */
-export type Result<Path extends keyof paths, M extends Method> =
-  Operation<Path, M> extends { responses: infer All }
-    ? Content<All[keyof All & (200 | 201 | 202 | 204)], Blob>
-    : never
+type Method = 'get' | 'put' | 'post' | 'patch' | 'delete'
 
 type BlobPath = {
   [Path in PathWith<'get'>]: Result<Path, 'get'> extends Blob ? Path : never
@@ -187,7 +163,7 @@ const IMPORT_RETRY_PERIOD_MS = 120_000
 
 interface Call {
   path?: object
-  query?: object
+  query?: Record<string, unknown>
   body?: unknown
   headers?: Record<string, string>
   idempotent?: boolean
@@ -217,19 +193,12 @@ class Transport {
   /** Returns the response unread if `isStream`, else its JSON or its bytes. */
   async send(
     method: Method,
-    template: string,
+    template: keyof paths,
     call: Call,
     { user, isStream = false }: { user?: string | undefined; isStream?: boolean },
   ): Promise<unknown> {
     const { signal, idempotent = method !== 'post' && method !== 'patch' } = call
-    const path = template.replace(/\{(\w+)\}/g, (_, name: string) =>
-      pathSegment(name, (call.path as Record<string, unknown> | undefined)?.[name]),
-    )
-    const query = new URLSearchParams(
-      Object.entries(call.query ?? {}).flatMap(([name, value]) =>
-        value == null ? [] : [[name, String(value)]],
-      ),
-    )
+    const target = requestTarget(template, call)
     const body = await encodeBody(call.body)
     const headers = {
       ...(body && { 'content-type': body.type }),
@@ -241,14 +210,14 @@ class Transport {
     const timeoutMs =
       typeof init.body === 'object'
         ? UPLOAD_TIMEOUT_MS + init.body.size / UPLOAD_BYTES_PER_MS_MIN
-        : REQUEST_TIMEOUT_MS + 1_000 * Number(query.get('wait'))
+        : REQUEST_TIMEOUT_MS + 1_000 * Number(call.query?.wait ?? 0)
     for (let attempt = 1; ; attempt += 1) {
       const node = this.#current
       try {
         this.#closed.signal.throwIfAborted()
         const response = await fetchResponse(
           this.#network,
-          `${this.#origins[node]}${path}${query.size > 0 ? `?${query}` : ''}`,
+          this.#origins[node] + target,
           { ...init, signal },
           { timeoutMs, isStream },
         )
@@ -349,7 +318,7 @@ class UserClient extends Routes {
 
   /** Replaces a message's text, or the fields that `edit` names. */
   edit(id: string, edit: string | MessageEdit): Promise<Schemas['AppliedChange']> {
-    const fields = typeof edit === 'string' ? { messageText: edit } : edit
+    const fields: MessageEdit = typeof edit === 'string' ? { messageText: edit } : edit
     return this.request('patch', '/v1/messages/{id}', {
       path: { id },
       body: { ...fields, changeId: generateId() },
@@ -580,7 +549,7 @@ class ServerClient extends Routes {
   exportUser(user: string): Promise<Response> {
     return this.transport.send(
       'get',
-      '/v1/admin/users/{user}/export' satisfies keyof paths,
+      '/v1/admin/users/{user}/export',
       { path: { user } },
       { isStream: true },
     ) as Promise<Response>

@@ -51,7 +51,7 @@ async function annsDevice(session = EXPIRED, token?: TokenProvider) {
     const row = newConversation(WITH_BEN, direct('ben'))
     await tx.conversations.put({ ...row, encrypted: true, unapprovedDevices: WARNINGS })
   })
-  const rest = new RestClient(ORIGIN, store, {
+  const rest = new RestClient(ORIGIN, store.account, {
     network: createNetwork(),
     provider: token && { userId: 'ann', token },
     exclusively: (body) => body(),
@@ -88,7 +88,7 @@ test.each([
 ])('a refresh that names %s and device %s changes nothing', async (user, device) => {
   const { storage, store, rest } = await annsDevice()
   answerWith(tokens(user, device))
-  await expect(rest.session()).rejects.toMatchObject({ code: 'session_mismatch' })
+  await expect(rest.sessions.current()).rejects.toMatchObject({ code: 'session_mismatch' })
   expect(await store.account.session()).toEqual(EXPIRED)
   await expectTrustIsKept(storage)
 })
@@ -110,7 +110,9 @@ test.each(['zz', null])(
   async (deviceId) => {
     const { rest } = await annsDevice()
     answerWith({ ...tokens('ann', LAPTOP), deviceId })
-    await expect(rest.signIn('ann', 'password', '')).rejects.toMatchObject({ code: 'unavailable' })
+    await expect(rest.sessions.signIn('ann', 'password', '')).rejects.toMatchObject({
+      code: 'unavailable',
+    })
   },
 )
 
@@ -119,7 +121,7 @@ test("a node cannot move an issuer's renewed token to another device", async () 
   const session = { ...EXPIRED, access: jwt(claims), refresh: '' }
   const { store, rest } = await annsDevice(session, () => jwt({ ...claims, jti: 2 }))
   answerWith(currentDevice(LAPTOP))
-  await expect(rest.session()).rejects.toMatchObject({ code: 'session_mismatch' })
+  await expect(rest.sessions.current()).rejects.toMatchObject({ code: 'session_mismatch' })
   expect(await store.account.session()).toEqual(session)
 })
 
@@ -136,7 +138,7 @@ test('a shared device becomes that of the installation, whose id then goes with 
     named.push(new Headers(headers).get('synod-device'))
     return Promise.resolve(Response.json(currentDevice(deriveDeviceId('ann', installation))))
   })
-  await rest.devices()
+  await rest.call('get', '/v1/sessions')
   expect(named).toEqual([installation, installation])
   await expectTrustIsKept(storage)
 })
@@ -145,25 +147,25 @@ test('a cluster that ignores the installation id is not sent it during that sess
   const session = { ...EXPIRED, access: jwt({}), refresh: '' }
   const { rest } = await annsDevice(session, () => jwt({ jti: 2 }))
   answerWith(currentDevice(PHONE))
-  expect(await rest.session()).not.toHaveProperty('installation')
+  expect(await rest.sessions.current()).not.toHaveProperty('installation')
 })
 
 test('the cluster may know a user by another claim than "sub", but not by a name of its own', async () => {
   const { store, rest } = await annsDevice(EXPIRED, () => jwt({ oid: 'entra-7' }))
   await store.account.clear()
   answerWith({ userId: 'eve', ...currentDevice(PHONE) })
-  await expect(rest.start()).rejects.toMatchObject({ code: 'session_mismatch' })
+  await expect(rest.sessions.start()).rejects.toMatchObject({ code: 'session_mismatch' })
   answerWith({ userId: 'entra-7', ...currentDevice(PHONE) })
-  await rest.start()
+  await rest.sessions.start()
   expect(await store.account.session()).toMatchObject({ user: 'entra-7', subject: 'ann' })
   answerWith({}, 503)
-  await rest.start() // It finds the stored session, and asks nobody.
+  await rest.sessions.start() // It finds the stored session, and asks nobody.
 })
 
 test('a node cannot move a minted session to another device', async () => {
   const { store, rest } = await annsDevice({ ...EXPIRED, refresh: '' }, () => tokens('ann', LAPTOP))
   answerWith(currentDevice(TABLET))
-  await expect(rest.session()).rejects.toMatchObject({ code: 'session_mismatch' })
+  await expect(rest.sessions.current()).rejects.toMatchObject({ code: 'session_mismatch' })
   expect(await store.account.session()).toMatchObject({ device: PHONE })
 })
 
@@ -172,9 +174,9 @@ test.each(['unauthenticated', 'session_ended', 'user_deleted', 'stale_refresh'])
   async (code) => {
     const { storage, store, rest } = await annsDevice()
     answerWith({ code }, 401)
-    expect(await rest.session()).toBeUndefined()
+    expect(await rest.sessions.current()).toBeUndefined()
     answerWith(tokens('ann', LAPTOP))
-    await store.account.signIn(await rest.signIn('ann', 'password', ''))
+    await store.account.signIn(await rest.sessions.signIn('ann', 'password', ''))
     expect(await store.account.session()).toMatchObject({ device: LAPTOP })
     await expectTrustIsKept(storage)
   },

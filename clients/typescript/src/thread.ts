@@ -19,7 +19,7 @@ import {
   withPendingOps,
   type Conversation,
 } from './records.js'
-import type { RestClient } from './rest.js'
+import type { MessageApi } from './rest/messages.js'
 import type { Store } from './store.js'
 import { REPLIES_MAX } from './thread-index.js'
 import type { ViewSource } from './timeline.js'
@@ -37,13 +37,13 @@ const LIST_PAGES_MAX = 100
  */
 export async function listThread(
   store: Store,
-  rest: Pick<RestClient, 'thread'>,
+  api: Pick<MessageApi, 'thread'>,
   me: string,
   id: ConversationId,
   root: number,
   options: ThreadPageOptions,
 ): Promise<ThreadPage> {
-  const page = await rest.thread(id, root, options, me)
+  const page = await api.thread(id, root, options, me)
   const row = await store.conversations.get(id)
   if (!row?.encrypted && !row?.encryptionRequested) return page
   return {

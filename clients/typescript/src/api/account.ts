@@ -1,6 +1,5 @@
 // `client.account`: the signed-in user's password, privacy settings and devices.
 
-import { pathSegment } from '../http.js'
 import type { Device, Settings } from '../types.js'
 import type { ClientContext } from './context.js'
 
@@ -17,7 +16,9 @@ export class Account {
    * `oldPassword` is wrong.
    */
   async changePassword(oldPassword: string, newPassword: string): Promise<void> {
-    await this.context.rest.call('PUT', '/v1/users/me/password', { oldPassword, newPassword })
+    await this.context.rest.call('put', '/v1/users/me/password', {
+      body: { oldPassword, newPassword },
+    })
   }
 
   /**
@@ -31,25 +32,25 @@ export class Account {
     password?: string
     messages: 'keep' | 'erase'
   }): Promise<void> {
-    await this.context.rest.call('DELETE', '/v1/users/me', { password, messages })
+    await this.context.rest.call('delete', '/v1/users/me', { body: { password, messages } })
     await this.signOut()
   }
 
   settings(): Promise<Settings> {
-    return this.context.rest.call('GET', '/v1/users/me/settings')
+    return this.context.rest.call('get', '/v1/users/me/settings')
   }
 
   updateSettings(settings: Partial<Settings>): Promise<Settings> {
-    return this.context.rest.call('PUT', '/v1/users/me/settings', settings)
+    return this.context.rest.call('put', '/v1/users/me/settings', { body: settings })
   }
 
   /** Returns the user's sessions, one for each device. */
-  devices(): Promise<Device[]> {
-    return this.context.rest.devices()
+  async devices(): Promise<Device[]> {
+    return (await this.context.rest.call('get', '/v1/sessions')).sessions
   }
 
   /** Ends the session of another device. */
   async signOutDevice(deviceId: string): Promise<void> {
-    await this.context.rest.call('DELETE', `/v1/sessions/${pathSegment('deviceId', deviceId)}`)
+    await this.context.rest.call('delete', '/v1/sessions/{device}', { path: { device: deviceId } })
   }
 }

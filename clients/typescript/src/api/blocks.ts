@@ -1,7 +1,8 @@
 // `client.blocks`: the users whom this user has blocked.
 
-import { pathSegment } from '../http.js'
+import { boundId } from '../bounds.js'
 import { LiveQuery } from '../observable.js'
+import { route } from '../rest/transport.js'
 import type { BlockList } from '../types.js'
 import type { ClientContext } from './context.js'
 
@@ -34,7 +35,9 @@ export class Blocks extends LiveQuery<BlockList> {
    */
   async fetch(): Promise<string[]> {
     const before = await this.context.store.account.list('blocked')
-    const users = await this.context.rest.blockedUsers()
+    const users = await this.context.rest.read(route('get', '/v1/blocks'), ({ blocks }) =>
+      blocks.map(({ userId }) => boundId(userId)),
+    )
     // Store the response only if the stored list has not changed during the request. Otherwise the
     // response may predate a block or unblock that was stored meanwhile.
     await this.#updateBlocked((now) => (now.join(' ') === before.join(' ') ? users : now))
@@ -42,10 +45,9 @@ export class Blocks extends LiveQuery<BlockList> {
   }
 
   async #setBlocked(userId: string, isBlocked: boolean): Promise<void> {
-    await this.context.rest.call(
-      isBlocked ? 'PUT' : 'DELETE',
-      `/v1/blocks/${pathSegment('userId', userId)}`,
-    )
+    const path = { user: userId }
+    if (isBlocked) await this.context.rest.call('put', '/v1/blocks/{user}', { path })
+    else await this.context.rest.call('delete', '/v1/blocks/{user}', { path })
     await this.#updateBlocked((users) =>
       [...users.filter((other) => other !== userId), ...(isBlocked ? [userId] : [])].sort(),
     )

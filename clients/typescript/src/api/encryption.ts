@@ -55,7 +55,7 @@ export class Encryption {
     // message had been sent as plaintext.
     const isNew = await this.context.store.encryptionRequests.add(conversation, checkPeer(peer))
     try {
-      await this.context.rest.checkCanEncrypt(conversation, peer, me)
+      await this.context.rest.keys.checkCanEncrypt(conversation, peer, me)
       await this.callKeys('start')
     } catch (error) {
       if (!isNew || !(error instanceof SynodError)) throw error

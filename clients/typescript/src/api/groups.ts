@@ -4,7 +4,6 @@ import { memberBatches, pathSegment } from '../http.js'
 import { group, type Peer } from '../ids.js'
 import { checkAvatar, type Profiles } from '../profiles/profiles.js'
 import { newConversation, type Conversation, type CustomData } from '../records.js'
-import { groupPath } from '../rest.js'
 import type { BanPage, Group, MemberPage, Role } from '../types.js'
 import type { ClientContext } from './context.js'
 
@@ -37,7 +36,7 @@ export class Groups {
   async get(groupId: string): Promise<Group> {
     const id = this.context.conversationId(group(groupId))
     const row = await this.context.store.conversations.get(id)
-    const found = await this.context.rest.group(groupId)
+    const found = await this.context.rest.people.group(groupId)
     await this.context.store.conversations.saveRole(id, found, row?.changes ?? 0)
     if (found.kind === 'channel')
       await this.context.store.conversations.update(id, { memberCount: found.memberCount })
@@ -46,7 +45,10 @@ export class Groups {
   }
 
   async rename(groupId: string, name: string): Promise<void> {
-    await this.context.rest.call('PATCH', groupPath(groupId), { name })
+    await this.context.rest.call('patch', '/v1/groups/{group}', {
+      path: { group: groupId },
+      body: { name },
+    })
   }
 
   /**
@@ -55,11 +57,10 @@ export class Groups {
    */
   async avatar({ peer, avatar }: Pick<Conversation, 'peer' | 'avatar'>): Promise<Blob | undefined> {
     if (!avatar) return undefined
-    const path = `${groupPath(peer.name)}/avatar`
-    const key = `${path}/${avatar}`
+    const key = `/v1/groups/${pathSegment('groupId', peer.name)}/avatar/${avatar}`
     const stored = await this.context.store.files.get(key)
     if (stored) return stored
-    const image = await this.profiles.download(path)
+    const image = await this.profiles.download({ group: peer.name })
     await this.context.store.files.put(key, image, Date.now())
     return image
   }
@@ -69,9 +70,8 @@ export class Groups {
    * removes it. Needs the capability `update`.
    */
   async setAvatar(groupId: string, image: Blob | null): Promise<void> {
-    const path = `${groupPath(groupId)}/avatar`
     checkAvatar(image)
-    await (image ? this.context.rest.putBlob(path, image) : this.context.rest.call('DELETE', path))
+    await this.context.rest.files.setAvatar(image, { group: groupId })
     // Update the group's entry in the conversation list, and ignore a failure. The avatar has been
     // changed regardless, and the entry is also updated when the node announces the change.
     await this.context.entries.refetch(this.context.conversationId(group(groupId))).catch(() => {})
@@ -83,42 +83,56 @@ export class Groups {
    */
   async addMembers(groupId: string, members: string[]): Promise<void> {
     for (const batch of memberBatches(members))
-      await this.context.rest.call('POST', `${groupPath(groupId)}/members`, { members: batch })
+      await this.context.rest.call('post', '/v1/groups/{group}/members', {
+        path: { group: groupId },
+        body: { members: batch },
+      })
     await this.#refreshMemberCount(groupId)
   }
 
   async removeMember(groupId: string, userId: string): Promise<void> {
-    await this.context.rest.call('DELETE', memberPath(groupId, userId))
+    await this.context.rest.call('delete', '/v1/groups/{group}/members/{user}', {
+      path: { group: groupId, user: userId },
+    })
     if (userId !== this.context.source.userId) await this.#refreshMemberCount(groupId)
   }
 
   /** Returns up to `limit` members (100 by default, at most 1,000) after the user `after`. In a channel this needs an owner or admin. */
   async listMembers(groupId: string, page: PageOptions = {}): Promise<MemberPage> {
-    return this.context.rest.call('GET', `${groupPath(groupId)}/members?${pageQuery(page)}`)
+    return this.context.rest.call('get', '/v1/groups/{group}/members', {
+      path: { group: groupId },
+      query: pageQuery(page),
+    })
   }
 
   async setRole(groupId: string, userId: string, role: Role): Promise<void> {
-    await this.context.rest.call('PUT', memberPath(groupId, userId), { role })
+    await this.context.rest.call('put', '/v1/groups/{group}/members/{user}', {
+      path: { group: groupId, user: userId },
+      body: { role },
+    })
   }
 
   /** Removes a user from a group, if they are a member, and keeps them out. Needs an owner or admin. */
   async ban(groupId: string, userId: string): Promise<void> {
-    await this.context.rest.call('PUT', banPath(groupId, userId))
+    await this.context.rest.call('put', '/v1/groups/{group}/bans/{user}', {
+      path: { group: groupId, user: userId },
+    })
     await this.#refreshMemberCount(groupId)
   }
 
   /** Lifts a ban. The user does not become a member again. */
   async unban(groupId: string, userId: string): Promise<void> {
-    await this.context.rest.call('DELETE', banPath(groupId, userId))
+    await this.context.rest.call('delete', '/v1/groups/{group}/bans/{user}', {
+      path: { group: groupId, user: userId },
+    })
   }
 
   /** Returns up to `limit` banned users (at most 100) after the user `after`. */
   async listBans(groupId: string, page: PageOptions = {}): Promise<BanPage> {
-    const path = `${groupPath(groupId)}/bans?${pageQuery(page)}`
-    const { bans, next } = await this.context.rest.call<{
-      bans: { userId: string }[]
-      next: string | null
-    }>('GET', path)
+    const { bans, next } = await this.context.rest.call('get', '/v1/groups/{group}/bans', {
+      path: { group: groupId },
+      query: pageQuery(page),
+    })
     return { users: bans.map(({ userId }) => userId), next }
   }
 
@@ -129,7 +143,7 @@ export class Groups {
 
   /** Deletes a group and its messages for all members. Needs an owner. */
   async delete(groupId: string): Promise<void> {
-    await this.context.rest.call('DELETE', groupPath(groupId))
+    await this.context.rest.call('delete', '/v1/groups/{group}', { path: { group: groupId } })
     await this.#markLeft(groupId)
   }
 
@@ -139,7 +153,7 @@ export class Groups {
     members: string[],
     { custom, posting }: { custom: CustomData | undefined; posting?: Group['posting'] },
   ): Promise<Peer> {
-    const { groupId, conversationId } = await this.context.rest.createGroup({
+    const { groupId, conversationId } = await this.context.rest.people.createGroup({
       kind,
       name,
       members,
@@ -185,22 +199,11 @@ export class Groups {
   }
 }
 
-function memberPath(groupId: string, userId: string): string {
-  return `${groupPath(groupId)}/members/${pathSegment('userId', userId)}`
-}
-
-function banPath(groupId: string, userId: string): string {
-  return `${groupPath(groupId)}/bans/${pathSegment('userId', userId)}`
-}
-
 interface PageOptions {
   after?: string | null | undefined
   limit?: number
 }
 
-function pageQuery({ after, limit }: PageOptions): URLSearchParams {
-  return new URLSearchParams({
-    ...(after && { after }),
-    ...(limit !== undefined && { limit: String(limit) }),
-  })
+function pageQuery({ after, limit }: PageOptions) {
+  return { after: after || undefined, limit }
 }

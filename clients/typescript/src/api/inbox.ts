@@ -74,14 +74,14 @@ export class Inbox {
     const me = this.context.requireUser()
     if (typeof query !== 'string' || !query.trim())
       throw invalid('query', 'must be a string that is not empty')
-    const page = await this.context.rest.conversations({ filter, name: query, after }, me)
+    const page = await this.context.rest.list.page({ filter, name: query, after }, me)
     const conversations = await this.context.entries.merge(me, page)
     return { conversations, next: page.next, incomplete: page.isIncomplete }
   }
 
   /** Fetches the unread totals once. `client.unread` keeps them current, and adds the mentions in encrypted conversations. */
   unreadTotal(): Promise<UnreadTotal> {
-    return this.context.rest.unread()
+    return this.context.rest.list.unread()
   }
 
   /** Marks a message and all before it as read, and removes the mark of `markUnread`. */
@@ -101,7 +101,7 @@ export class Inbox {
       this.context.tabs.broadcast({ kind: 'changed', updates })
     await markAllRead({
       me,
-      rest: this.context.rest,
+      api: this.context.rest.list,
       checkActive: () => {
         if (this.context.requireUser() !== me) throw new SynodError(SIGNED_OUT)
       },
@@ -195,8 +195,9 @@ export class Inbox {
     const id = this.context.conversationId(peer)
     if (!Number.isSafeInteger(seconds) || seconds < 0)
       throw invalid('seconds', 'must be a whole number that is not negative')
-    await this.context.rest.call('PUT', `/v1/conversations/${id}/retention`, {
-      seconds: seconds || null,
+    await this.context.rest.call('put', '/v1/conversations/{conversation}/retention', {
+      path: { conversation: id },
+      body: { seconds: seconds || null },
     })
     await this.context.store.conversations.update(id, { retention: seconds || undefined })
     this.context.changed()

@@ -3,7 +3,6 @@
 import { invalid, localProblem, SIGNED_OUT, SynodError } from '../errors.js'
 import type { Files } from '../files/files.js'
 import { forwardedContent, type ForwardOptions } from '../forward.js'
-import { pathSegment } from '../http.js'
 import { checkPeer, generateId, type Peer } from '../ids.js'
 import { checkLinkPreview, toThumbnail, type LinkPreview } from '../link-preview.js'
 import { checkMentions } from '../mentions.js'
@@ -99,7 +98,7 @@ export class Messages {
       if (row && (wasEncrypted(row) || row.encryptionRequested))
         throw new SynodError(URL_WOULD_BE_REVEALED)
     }
-    const page = await rest.call<LinkPreview>('POST', '/v1/link-previews', { url })
+    const page = await rest.call('post', '/v1/link-previews', { body: { url } })
     return checkLinkPreview({ ...page, url, image: await toThumbnail(page.image) })!
   }
 
@@ -124,7 +123,10 @@ export class Messages {
           'In an encrypted conversation only the text can change. Use `messages.edit`.',
         ),
       )
-    await this.context.rest.call('PATCH', messagePath(message), body)
+    await this.context.rest.call('patch', '/v1/messages/{id}', {
+      path: { id: canonicalId(message) },
+      body,
+    })
   }
 
   /**
@@ -134,10 +136,9 @@ export class Messages {
    * see them as reactions, so this call cannot remove them.
    */
   async removeReaction(message: MessageRef, userId: string): Promise<void> {
-    await this.context.rest.call(
-      'DELETE',
-      `${messagePath(message)}/reactions/${pathSegment('userId', userId)}`,
-    )
+    await this.context.rest.call('delete', '/v1/messages/{id}/reactions/{user}', {
+      path: { id: canonicalId(message), user: userId },
+    })
   }
 
   /**
@@ -190,7 +191,7 @@ export class Messages {
     // Cancel the uploads. An unfinished upload would otherwise count against the user's quota for a
     // day.
     for (const { upload } of message.files)
-      if (upload) void this.context.rest.cancelUpload(upload.at).catch(() => {})
+      if (upload) void this.context.rest.files.cancelUpload(upload.at).catch(() => {})
     return true
   }
 
@@ -199,14 +200,16 @@ export class Messages {
    * as its message. The request is not queued, and rejects while offline.
    */
   async stopStream(peer: Peer, { messageId }: Pick<PartialMessage, 'messageId'>): Promise<void> {
-    await this.context.rest.withdrawPartial(checkPeer(peer), messageId)
+    await this.context.rest.messages.withdrawPartial(checkPeer(peer), messageId)
   }
 
   /** Asks the cluster who has received and read a message of a group. Both lists are empty in any other conversation. */
   async receipts(message: MessageRef): Promise<MessageReceipts> {
-    const { deliveredTo = [], readBy = [] } = await this.context.rest.call<
-      Partial<MessageReceipts>
-    >('GET', messagePath(message))
+    const { deliveredTo = [], readBy = [] } = await this.context.rest.call(
+      'get',
+      '/v1/messages/{id}',
+      { path: { id: canonicalId(message) } },
+    )
     return { deliveredTo, readBy }
   }
 
@@ -222,7 +225,7 @@ export class Messages {
   ): Promise<ThreadPage> {
     return listThread(
       this.context.store,
-      this.context.rest,
+      this.context.rest.messages,
       this.context.requireUser(),
       conversation,
       seq,
@@ -237,7 +240,13 @@ export class Messages {
    * all the messages that are stored on it.
    */
   async search(query: string, options: SearchOptions = {}): Promise<SearchResult> {
-    return search(this.context.store, this.context.rest, this.context.requireUser(), query, options)
+    return search(
+      this.context.store,
+      this.context.rest.messages,
+      this.context.requireUser(),
+      query,
+      options,
+    )
   }
 
   /**
@@ -245,14 +254,12 @@ export class Messages {
    * only the `text` that is passed here.
    */
   async report(
-    { conversation, seq }: MessageRef,
+    message: MessageRef,
     reason: string,
     { text }: { text?: string } = {},
   ): Promise<void> {
-    await this.context.rest.call('POST', '/v1/reports', {
-      canonicalId: `${conversation}-${seq}`,
-      reason,
-      messageText: text,
+    await this.context.rest.call('post', '/v1/reports', {
+      body: { canonicalId: canonicalId(message), reason, messageText: text },
     })
   }
 
@@ -274,6 +281,6 @@ export class Messages {
   }
 }
 
-function messagePath({ conversation, seq }: MessageRef): string {
-  return `/v1/messages/${pathSegment('message', `${conversation}-${seq}`)}`
+function canonicalId({ conversation, seq }: MessageRef): string {
+  return `${conversation}-${seq}`
 }

@@ -6,8 +6,9 @@
 import { localProblem, SynodError } from '../errors.js'
 import type { CallKeys } from '../keys/calls.js'
 import { LiveQuery, type ChangeSource } from '../observable.js'
+import type { RestClient } from '../rest.js'
 import type { KeyBackup, KeyBackupStatus } from '../types.js'
-import { BackupApi, type BackupRest } from './api.js'
+import { BackupApi } from './api.js'
 import type { BackupState } from './queue.js'
 import type { BackupStore } from './store.js'
 
@@ -29,7 +30,7 @@ const WRONG_KEY = localProblem(
 export interface KeyBackupHost {
   readonly source: ChangeSource & { readonly userId: string | undefined }
   readonly store: BackupStore
-  readonly rest: BackupRest
+  readonly rest: Pick<RestClient, 'call'>
   readonly call: CallKeys
   /** Returns the signed-in user, or throws. */
   requireUser(): string

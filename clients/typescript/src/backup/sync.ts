@@ -7,8 +7,9 @@ import { localProblem, SynodError } from '../errors.js'
 import type { CallKeys } from '../keys/calls.js'
 import type { BackupEntry } from '../keys/module-types.js'
 import { OLD_CONTACT_PREFIX } from '../migration/formats.js'
+import type { RestClient } from '../rest.js'
 import { ALL_KEYS, keyOf } from '../tables.js'
-import { BackupApi, BATCH_ENTRIES_MAX, type BackupRest, type EntryPage } from './api.js'
+import { BackupApi, BATCH_ENTRIES_MAX, type EntryPage } from './api.js'
 import {
   IDENTITY_PREFIX,
   messageEntryId,
@@ -72,7 +73,7 @@ export class BackupSync {
   constructor(
     private readonly me: string,
     private readonly store: BackupStore,
-    private readonly rest: BackupRest,
+    private readonly rest: Pick<RestClient, 'call' | 'messages'>,
     private readonly call: CallKeys,
     private readonly listener: BackupListener,
   ) {
@@ -254,7 +255,7 @@ export class BackupSync {
     const wanted = await this.store.nextUnfetched(keyId)
     if (!wanted) return
     const anchor = wanted.hasSuccessor ? { before: wanted.seq + 1 } : { around: wanted.seq }
-    const messages = await this.rest
+    const messages = await this.rest.messages
       .history(wanted.conversation, anchor, this.me)
       .catch((error: unknown) => {
         if (isRefusal(error)) return [] // This user has left, or the messages have expired.

@@ -65,7 +65,7 @@ async function device() {
     refresh: 'r',
     renewAt: Infinity,
   })
-  const rest = new RestClient(ORIGIN, store, {
+  const rest = new RestClient(ORIGIN, store.account, {
     network: createNetwork(),
     exclusively: (body) => body(),
     onSessionChanged() {},
@@ -177,7 +177,7 @@ test('a download continues at another node from where it stopped', async () => {
   cluster.calls.length = 0
   cluster.onRequest = (call) => {
     if (cluster.calls.length === 1 || !call.includes(ORIGIN)) return
-    reader.rest.baseUrl = 'https://two.example'
+    reader.rest.transport.baseUrl = 'https://two.example'
     throw new TypeError('connection refused')
   }
   const fractions: number[] = []

@@ -40,7 +40,7 @@ export class Files {
 
   /** Returns the size in bytes of the largest file that can be sent; undefined if the cluster was never reached. */
   async sizeLimit({ encrypted = false } = {}): Promise<number | undefined> {
-    const limit = await this.#rest.uploadLimit()
+    const limit = await this.#rest.files.uploadLimit()
     return limit !== undefined && encrypted ? plaintextSize(limit) : limit
   }
 
@@ -68,7 +68,7 @@ export class Files {
     onProgress?.(0)
     for (let from = 0, isLast = false; !isLast; from += SEGMENT_BYTES) {
       const { bytes, size } = await retrying(
-        () => this.#rest.downloadRange(asset, from, from + SEGMENT_BYTES, signal),
+        () => this.#rest.files.downloadRange(asset, from, from + SEGMENT_BYTES, signal),
         signal,
       )
       if ((key ? plaintextSize(size) : size) > maxBytes) {
@@ -125,23 +125,23 @@ export class Files {
       }
     }
     const { bytes, size } = await retrying(
-      () => this.#rest.downloadRange(asset, 0, WEBM_HEAD_BYTES, options.signal),
+      () => this.#rest.files.downloadRange(asset, 0, WEBM_HEAD_BYTES, options.signal),
       options.signal,
     )
     requirePlayable(await sniffType(bytes))
     if (size <= COMPLETED_BYTES_MAX && isLiveWebm(new Uint8Array(await bytes.arrayBuffer())))
       return this.#open(uri, options, true)
     const { url } = await retrying(
-      () => this.#rest.call<{ url: string }>('POST', `/v1/assets/${asset}/link`),
+      () => this.#rest.call('post', '/v1/assets/{id}/link', { path: { id: asset } }),
       options.signal,
     )
-    const { baseUrl, origin } = this.#rest
+    const { baseUrl, origin } = this.#rest.transport
     return {
       url: baseUrl + url,
       release() {},
       size,
       isOtherNode: baseUrl !== origin,
-      isStale: () => this.#rest.baseUrl !== baseUrl,
+      isStale: () => this.#rest.transport.baseUrl !== baseUrl,
     }
   }
 }

@@ -65,7 +65,7 @@ export class Uploader {
    * before any of its files is uploaded.
    */
   async #checkSizes(files: OutgoingFile[], isEncrypted: boolean): Promise<void> {
-    const stored = await this.rest.uploadLimit()
+    const stored = await this.rest.files.uploadLimit()
     if (stored === undefined) return
     const limit = isEncrypted ? plaintextSize(stored) : stored
     const large = files.find(({ uri, size }) => !uri && size > limit)
@@ -99,7 +99,7 @@ export class Uploader {
     const key = isEncrypted ? file.upload?.key || generateFileKey() : ''
     let at = file.upload?.key === key ? file.upload.at : undefined
     try {
-      const path = await this.rest.upload(
+      const path = await this.rest.files.upload(
         key ? encryptFile(blob, key) : blob,
         key ? { name: '', type: '' } : file,
         {
@@ -116,7 +116,7 @@ export class Uploader {
       // If the message was discarded, cancel its upload from this tab too. The tab that discarded
       // the message may not have known of the upload yet, or may have failed to cancel it because
       // it was busy.
-      if (signal.reason === DISCARDED && at) void this.rest.cancelUpload(at).catch(() => {})
+      if (signal.reason === DISCARDED && at) void this.rest.files.cancelUpload(at).catch(() => {})
       throw error
     }
   }

@@ -1,4 +1,4 @@
-// The REST requests that encryption needs, and their responses. `RestClient` executes them.
+// The REST requests that encryption needs, and their responses. `KeyApi` executes them.
 
 import type { ConversationId, Peer } from '../ids.js'
 

@@ -5,7 +5,7 @@
 
 import { CLOSED, localProblem, SynodError } from '../errors.js'
 import { LiveQuery, type ChangeSource } from '../observable.js'
-import type { RestClient } from '../rest.js'
+import type { KeyApi } from '../rest/keys.js'
 import type { Identity, IdentityStatus } from '../types.js'
 import type { CallKeys } from './calls.js'
 import { requireEncryptionSupport } from './module.js'
@@ -25,7 +25,7 @@ const NOT_PUBLISHED = localProblem(
 export interface VerifierHost {
   readonly source: ChangeSource & { readonly userId: string | undefined }
   readonly store: KeyStore
-  readonly rest: Pick<RestClient, 'listDevices'>
+  readonly api: Pick<KeyApi, 'listDevices'>
   readonly call: CallKeys
   /** Returns the signed-in user, or throws. */
   requireUser(): string
@@ -73,14 +73,14 @@ export class Verifier {
   async #contactDevices(user: string): Promise<DeviceListing> {
     requireEncryptionSupport()
     this.host.requireUser()
-    return (await Promise.all([this.host.rest.listDevices(user, false), this.#refresh()]))[0]
+    return (await Promise.all([this.host.api.listDevices(user, false), this.#refresh()]))[0]
   }
 
   async #ownDevices(): Promise<DeviceListing> {
     requireEncryptionSupport()
     const me = this.host.requireUser()
     const { state } = await this.#status()
-    return this.host.rest.listDevices(me, state === 'unknown' || state === 'unapproved')
+    return this.host.api.listDevices(me, state === 'unknown' || state === 'unapproved')
   }
 
   async #refresh(): Promise<IdentityStatus> {

@@ -21,20 +21,6 @@ export type EntryChange =
 /** A change in the queue. `id` identifies the promise to settle when the cluster answers. */
 export type EntryEdit = EntryChange & { id: string; conversation: ConversationId }
 
-const FLAG_PATHS = { pinned: 'pin', archived: 'archive', markedUnread: 'unread' }
-
-/** Returns the method, the path and the body of an edit's request. */
-export function toRequest(edit: EntryEdit): [string, string, object?] {
-  const path = `/v1/conversations/${edit.conversation}`
-  if (edit.kind === 'cleared') return ['DELETE', `${path}/history?upTo=${edit.value}`]
-  if (edit.kind !== 'notifications')
-    return [edit.value ? 'PUT' : 'DELETE', `${path}/${FLAG_PATHS[edit.kind]}`]
-  if (edit.value === 'mentions') return ['PUT', `${path}/notifications`, { level: edit.value }]
-  // Set the levels `all` and `none` through the mute route. A node of version 0.2 has no
-  // notification levels, and only supports unmuted and muted.
-  return [edit.value === 'none' ? 'PUT' : 'DELETE', `${path}/mute`]
-}
-
 function withEdit(row: Conversation, edit: EntryChange): Conversation {
   if (edit.kind === 'cleared') return { ...withCleared(row, edit.value), markedUnread: false }
   if (edit.kind !== 'notifications') return { ...row, [edit.kind]: edit.value }

@@ -7,7 +7,7 @@
 
 import { SynodError } from '../errors.js'
 import type { Conversation } from '../records.js'
-import type { RestClient } from '../rest.js'
+import type { ListApi } from '../rest/list.js'
 import type { Store } from '../store.js'
 
 /** Delays the scan, so that it does not compete with loading the first screen and the backlog. */
@@ -37,7 +37,7 @@ export class EncryptedScan {
   constructor(
     private readonly me: string,
     private readonly store: Store,
-    private readonly rest: Pick<RestClient, 'conversations'>,
+    private readonly api: Pick<ListApi, 'page'>,
     private readonly listener: ScanListener,
   ) {}
 
@@ -86,7 +86,7 @@ export class EncryptedScan {
 
   async #fetchPage(after: string): Promise<{ entries: Conversation[]; next: string | null }> {
     try {
-      const { entries, next, isIncomplete } = await this.rest.conversations(
+      const { entries, next, isIncomplete } = await this.api.page(
         { onlyEncrypted: true, after, limit: PAGE_SIZE },
         this.me,
       )

@@ -3,7 +3,8 @@
 
 import type { ConversationId } from '../ids.js'
 import type { Conversation } from '../records.js'
-import type { ListResponse, RestClient } from '../rest.js'
+import type { RestClient } from '../rest.js'
+import type { ListResponse } from '../rest/list.js'
 import type { Store } from '../store.js'
 import type { Tabs } from '../tabs.js'
 import type { ViewSource } from '../timeline.js'
@@ -39,7 +40,7 @@ export class EntryFetcher {
    */
   async refetch(id: ConversationId): Promise<boolean> {
     const me = this.context.requireUser()
-    const response = await this.context.rest.conversation(id, me)
+    const response = await this.context.rest.list.entry(id, me)
     if (response) await this.merge(me, response)
     // The cluster has no entry. Let the leader tab decide whether that means that the conversation
     // is gone, because that tab knows of recent joins that the cluster's list does not show yet.

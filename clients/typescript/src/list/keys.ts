@@ -80,10 +80,7 @@ export function filterRanges(filter: ConversationFilter, since: number): KeyRang
   return combinations.map((flags) => withPrefix(flags, padded(since)))
 }
 
-/**
- * Returns the filter as the query string of a request. The same string is the key of the filter's
- * cursor.
- */
+/** Returns the filter as a query string, which is the key of the filter's stored cursor. */
 export function filterQuery(filter: ConversationFilter): string {
   const query = new URLSearchParams()
   for (const field of [...FILTER_FIELDS, 'tag'] as const)

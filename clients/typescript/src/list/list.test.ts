@@ -575,7 +575,7 @@ test('old encrypted conversations are joined a few at a time, and once however o
   conversations.mockResolvedValueOnce({ entries: [], next: null, isIncomplete: true })
   const joined: number[] = []
   const run = async (ms: number) => {
-    const scan = new EncryptedScan('alice', store, { conversations } as never, {
+    const scan = new EncryptedScan('alice', store, { page: conversations } as never, {
       isIdle: () => true,
       join: (found) => joined.push(found.length),
     })

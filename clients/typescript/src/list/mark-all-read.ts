@@ -2,7 +2,7 @@
 
 import { SynodError } from '../errors.js'
 import type { Conversation } from '../records.js'
-import type { RestClient } from '../rest.js'
+import type { ListApi } from '../rest/list.js'
 
 /**
  * The number of confirmations that are sent before each pause. They are sent a few at a time
@@ -16,7 +16,7 @@ const GONE_CODES = new Set(['no_such_conversation', 'not_a_member'])
 
 export interface ReadMarker {
   readonly me: string
-  readonly rest: Pick<RestClient, 'conversations' | 'call'>
+  readonly api: Pick<ListApi, 'page' | 'markRead'>
   /** Throws if `me` has signed out, or the client is closed. */
   checkActive(): void
   /**
@@ -32,7 +32,7 @@ export interface ReadMarker {
 }
 
 export async function markAllRead(marker: ReadMarker): Promise<void> {
-  const { me, rest } = marker
+  const { me, api } = marker
   const sleep = async (ms: number) => {
     await new Promise((resolve) => setTimeout(resolve, ms))
     marker.checkActive()
@@ -48,16 +48,14 @@ export async function markAllRead(marker: ReadMarker): Promise<void> {
     }
   }
   const confirm = ({ id, last }: Conversation) =>
-    withinRateLimit(() =>
-      rest.call('PUT', `/v1/conversations/${id}/read`, { sequence: last }),
-    ).catch((error: unknown) => {
+    withinRateLimit(() => api.markRead(id, last)).catch((error: unknown) => {
       if (!(error instanceof SynodError) || !GONE_CODES.has(error.code)) throw error
     })
 
   for (let after: string | null = ''; after !== null;) {
     const query: { after: string } = { after }
     const { entries, next } = await withinRateLimit(() =>
-      rest.conversations({ ...query, filter: { unread: true }, limit: PAGE_SIZE }, me),
+      api.page({ ...query, filter: { unread: true }, limit: PAGE_SIZE }, me),
     )
     marker.checkActive()
     while (entries.length > 0) {

@@ -9,10 +9,11 @@ import { SynodError } from '../errors.js'
 import { ExpiryTimer } from '../expiry.js'
 import type { ConversationId } from '../ids.js'
 import { needsRole, type Conversation } from '../records.js'
-import type { ListResponse, RestClient } from '../rest.js'
+import type { RestClient } from '../rest.js'
+import type { ListResponse } from '../rest/list.js'
 import type { Store, StoreUpdate } from '../store.js'
 import type { ConversationFilter } from '../types.js'
-import { toRequest, type EntryEdit } from './edits.js'
+import type { EntryEdit } from './edits.js'
 import { filterQuery } from './keys.js'
 import { cursorOf, isCurrent, isLoaded, LIST_PAGE_SIZE, type ListState } from './state.js'
 import type { ListContext, MergedEntry } from './store.js'
@@ -131,10 +132,7 @@ export class ListSync {
   constructor(
     private readonly me: string,
     private readonly store: Store,
-    private readonly rest: Pick<
-      RestClient,
-      'conversations' | 'conversation' | 'unread' | 'group' | 'call'
-    >,
+    private readonly rest: Pick<RestClient, 'list' | 'people'>,
     private readonly listener: ListListener,
   ) {}
 
@@ -303,7 +301,7 @@ export class ListSync {
         const { id, reason } = work
         if (reason === 'shown' && isCurrent(list, id, await this.store.conversations.get(id)))
           return
-        const response = await this.rest.conversation(id, this.me)
+        const response = await this.rest.list.entry(id, this.me)
         if (response) return this.#merge(response, {}, isStale)
         if (reason === 'joined' && task.attempts + 1 < ATTEMPTS_MAX)
           return this.#retry(task, JOIN_RETRY_MS * 2 ** task.attempts)
@@ -313,7 +311,7 @@ export class ListSync {
         const { filter, page } = work
         const { after, pages } = cursorOf(list, filter)
         if (!isLoaded(list) || after === null || pages !== page) return
-        const response = await this.rest.conversations({ filter, after }, this.me)
+        const response = await this.rest.list.page({ filter, after }, this.me)
         return this.#merge(response, { page: { filter, next: response.next } }, isStale)
       }
       case 'unread':
@@ -349,7 +347,7 @@ export class ListSync {
 
   async #sendEdit(edit: EntryEdit): Promise<void> {
     if (edit.kind === 'markedUnread' && edit.value) await this.#finishReading(edit.conversation)
-    await this.rest.call(...toRequest(edit))
+    await this.rest.list.edit(edit)
   }
 
   /**
@@ -363,7 +361,7 @@ export class ListSync {
     // confirmation for an encrypted conversation must list the unreadable messages, so it is not
     // sent until the user reads that conversation again.
     if (row && !row.encrypted && row.read > (row.acknowledgedRead ?? 0))
-      await this.rest.call('PUT', `/v1/conversations/${id}/read`, { sequence: row.read })
+      await this.rest.list.markRead(id, row.read)
   }
 
   async #catchUp(task: Task, old: ListState, isStale: () => boolean): Promise<void> {
@@ -372,7 +370,7 @@ export class ListSync {
     if (isStale()) return
     let isIncomplete = false
     if (!isCaughtUp) {
-      const response = await this.rest.conversations({}, this.me)
+      const response = await this.rest.list.page({}, this.me)
       const { next, token } = response
       await this.#merge(response, { page: { filter: {}, next, isFirst: true }, token }, isStale)
       isIncomplete = response.isIncomplete
@@ -394,7 +392,7 @@ export class ListSync {
     let since = list.token
     let budget = LIST_PAGE_SIZE * Math.max(1, cursorOf(list, {}).pages)
     for (let pages = 0; pages < CHANGE_PAGES_MAX && budget > 0 && !isStale(); pages += 1) {
-      const response = await this.rest.conversations({ since }, this.me).catch((error: unknown) => {
+      const response = await this.rest.list.page({ since }, this.me).catch((error: unknown) => {
         if (error instanceof SynodError && [400, 410, 422].includes(error.status ?? 0)) return
         throw error
       })
@@ -458,7 +456,7 @@ export class ListSync {
     this.#isUnreadStale = false
     this.#unreadAt = Date.now()
     try {
-      await this.store.list.saveUnreadTotal(this.me, await this.rest.unread(), isStale)
+      await this.store.list.saveUnreadTotal(this.me, await this.rest.list.unread(), isStale)
     } catch (error) {
       this.#isUnreadStale = true
       throw error
@@ -473,7 +471,7 @@ export class ListSync {
   async #fetchRole(id: ConversationId, isStale: () => boolean): Promise<void> {
     const row = await this.store.conversations.get(id)
     if (!row || !needsRole(row)) return
-    const channel = await this.rest.group(row.peer.name)
+    const channel = await this.rest.people.group(row.peer.name)
     if (isStale()) return
     await this.store.conversations.saveRole(id, channel, lastKnownChange(row))
     this.listener.onStoreChanged([])

@@ -61,13 +61,13 @@ function open() {
     },
   })
   const download = vi.fn(
-    async (path: string) => new Blob([cluster.users.get(path.split('/')[3]!)!.avatar!]),
+    async ({ user }: { user: string }) => new Blob([cluster.users.get(user)!.avatar!]),
   )
-  const rest = { call: vi.fn(), download, putBlob: vi.fn() }
+  const rest = { call: vi.fn(), people: { user: vi.fn() }, files: { downloadAvatar: download } }
   const profiles = new Profiles({
     cache,
     store: store.profiles,
-    rest,
+    rest: rest as never,
     requireUser: () => 'anna',
     onChanged() {},
   })
@@ -159,7 +159,7 @@ test('a slow response does not undo a change of the own name', async () => {
   const { names } = watch('anna')
   await pass(LATENCY_MS / 2)
   expect(cluster.running).toBe(1)
-  rest.call.mockResolvedValue({ userId: 'anna', displayName: 'New' })
+  rest.people.user.mockResolvedValue({ userId: 'anna', displayName: 'New' })
   await profiles.setDisplayName(' New ')
   await pass(100)
   expect(names).toEqual(['New'])
@@ -190,7 +190,7 @@ test('each version of an avatar is downloaded once', async () => {
     expect(await (await profiles.avatar(profile))?.text()).toBe(version)
   }
   expect(await profiles.avatar({ userId: 'ben' })).toBeUndefined()
-  expect(rest.download).toHaveBeenCalledTimes(2)
+  expect(rest.files.downloadAvatar).toHaveBeenCalledTimes(2)
   await expect(
     profiles.setAvatar(new Blob([new Uint8Array(AVATAR_BYTES_MAX + 1)])),
   ).rejects.toMatchObject({ field: 'image' })

@@ -3,6 +3,8 @@
 import { invalid } from '../errors.js'
 import { pathSegment } from '../http.js'
 import type { RestClient } from '../rest.js'
+import { toUser } from '../rest/people.js'
+import type { Narrowed } from '../routes.js'
 import type { Observable, User } from '../types.js'
 import type { ProfileCache } from './cache.js'
 import type { ProfileStore } from './store.js'
@@ -39,7 +41,7 @@ export interface FoundUsers {
 export interface ProfilesHost {
   readonly cache: ProfileCache
   readonly store: ProfileStore
-  readonly rest: Pick<RestClient, 'call' | 'download' | 'putBlob'>
+  readonly rest: Pick<RestClient, 'call' | 'people' | 'files'>
   /** Returns the signed-in user, or throws. */
   requireUser(): string
   /** Tells all tabs that this user's stored profile changed. */
@@ -80,7 +82,7 @@ export class Profiles {
    * exist.
    */
   async get(userId: string): Promise<User> {
-    return this.#host.rest.call('GET', `/v1/users/${pathSegment('userId', userId)}`)
+    return this.#host.rest.people.user(userId)
   }
 
   /**
@@ -97,18 +99,18 @@ export class Profiles {
    */
   async avatar({ userId, avatar }: Pick<User, 'userId' | 'avatar'>): Promise<Blob | undefined> {
     const { store } = this.#host
-    const path = `/v1/users/${pathSegment('userId', userId)}/avatar`
+    pathSegment('userId', userId) // Throws unless it is an id.
     if (!avatar) return undefined
     const [row] = await store.get([userId])
     if (row?.image && row.profile?.avatar === avatar) return row.image
-    const image = await this.download(path)
+    const image = await this.download({ user: userId })
     await store.putImage(userId, avatar, image)
     return image
   }
 
   /** @internal Queues the download of a user's or a group's avatar, and resolves with the image. */
-  download(path: string): Promise<Blob> {
-    const download = this.#queues.shift()!.then(() => this.#host.rest.download(path))
+  download(owner: { user: string } | { group: string }): Promise<Blob> {
+    const download = this.#queues.shift()!.then(() => this.#host.rest.files.downloadAvatar(owner))
     this.#queues.push(download.catch(() => {}))
     return download
   }
@@ -117,16 +119,14 @@ export class Profiles {
   async setDisplayName(displayName: string): Promise<void> {
     if (typeof displayName !== 'string') throw invalid('displayName', 'must be a string')
     await this.#changeOwn(() =>
-      this.#host.rest.call('PUT', '/v1/users/me/profile', { displayName }),
+      this.#host.rest.call('put', '/v1/users/me/profile', { body: { displayName } }),
     )
   }
 
   /** Sets this user's avatar to a PNG, JPEG or WebP image of at most `AVATAR_BYTES_MAX`; `null` removes it. */
   async setAvatar(image: Blob | null): Promise<void> {
-    const { rest } = this.#host
-    const path = '/v1/users/me/avatar'
     checkAvatar(image)
-    await this.#changeOwn(() => (image ? rest.putBlob(path, image) : rest.call('DELETE', path)))
+    await this.#changeOwn(() => this.#host.rest.files.setAvatar(image))
   }
 
   /**
@@ -139,10 +139,9 @@ export class Profiles {
     const me = this.#host.requireUser()
     if (typeof query !== 'string' || !query.trim())
       throw invalid('query', 'must be a string that is not empty')
-    const found = await this.#host.rest.call<FoundUsers>(
-      'GET',
-      `/v1/users?${new URLSearchParams({ query, limit: String(limit) })}`,
-    )
+    const response = await this.#host.rest.call('get', '/v1/users', { query: { query, limit } })
+    const page = { ...response, users: response.users.map(toUser) }
+    const found: Narrowed<typeof page, FoundUsers> = page
     await this.#host.cache.put(me, found.users)
     return found
   }
@@ -153,9 +152,7 @@ export class Profiles {
     await change()
     // Fetch the profile again, because the cluster normalises the display name. Ignore a failure of
     // this fetch, since the change has taken effect regardless.
-    const profile = await rest
-      .call<User>('GET', `/v1/users/${pathSegment('userId', me)}`)
-      .catch(() => undefined)
+    const profile = await rest.people.user(me).catch(() => undefined)
     if (!profile) return cache.expire(me)
     await cache.put(me, [profile])
     this.#host.onChanged(me)

@@ -1,12 +1,19 @@
 // The console's client for the public API, typed by the OpenAPI document. A read fails over to the
 // other nodes. A write is sent once, because it may have taken effect even if no answer arrives.
 
-import type { paths, RequestOptions, Result } from '@synod/sdk/server'
+import type { paths, Result, RouteArguments } from '@synod/sdk/server'
 import { t } from './text'
 
 export type { Schemas } from '@synod/sdk/server'
 
 type Method = 'get' | 'put' | 'post' | 'patch' | 'delete'
+
+/** What remains of a route's arguments once the compiler has checked them. */
+interface Options {
+  path?: Record<string, unknown>
+  query?: Record<string, unknown>
+  body?: unknown
+}
 
 /**
  * The timeout for a read. It allows for a node without a quorum, which takes up to about five
@@ -66,12 +73,13 @@ export class Api {
   }
 
   /** Sends a request and returns its JSON response. Rejects with an `ApiError`. */
-  async call<Path extends keyof paths, M extends Method>(
+  async call<Path extends keyof paths, M extends Method, const Given = object>(
     method: M,
     path: Path,
-    options: Pick<RequestOptions<Path, M>, 'path' | 'query' | 'body'> = {},
+    ...[given]: RouteArguments<Path, M, Given>
   ): Promise<Result<Path, M>> {
-    const target = buildTarget(path, options.path ?? {}, options.query ?? {})
+    const options = (given ?? {}) as Options
+    const target = buildTarget(path, options)
     for (const origin of method === 'get' ? this.#readOrigins() : [this.#current]) {
       const answer = await this.#send(method, origin + target, options.body)
       if (!answer) continue
@@ -88,11 +96,11 @@ export class Api {
    * Downloads a file from the node that answered last. The file may be large, so there is no
    * timeout. Rejects with an `ApiError`.
    */
-  async download<Path extends keyof paths>(
+  async download<Path extends keyof paths, const Given = object>(
     path: Path,
-    options: Pick<RequestOptions<Path, 'get'>, 'path'>,
+    ...[options]: RouteArguments<Path, 'get', Given>
   ): Promise<Blob> {
-    const url = this.#current + buildTarget(path, options.path ?? {}, {})
+    const url = this.#current + buildTarget(path, (options ?? {}) as Options)
     const unreachable = () => {
       throw new ApiError(0, t('error.unreachable'))
     }
@@ -142,13 +150,9 @@ export class Api {
 }
 
 /** Fills the placeholders of a path, and appends the query parameters that have a value. */
-function buildTarget(
-  path: string,
-  values: Record<string, unknown>,
-  query: Record<string, unknown>,
-): string {
-  const filled = path.replace(/{(\w+)}/g, (_, name: string) => {
-    const value = String(values[name])
+function buildTarget(template: string, { path = {}, query = {} }: Options): string {
+  const filled = template.replace(/{(\w+)}/g, (_, name: string) => {
+    const value = String(path[name])
     // Reject `.` and `..`. The browser would treat them as relative path segments, and so call a
     // different route.
     if (value === '.' || value === '..') throw new ApiError(400, t('error.dots'))

@@ -7,6 +7,7 @@ import {
   type TokenProvider,
   type TokenRequest,
 } from '@synod/sdk'
+import type { paths } from '@synod/sdk/server'
 import { t } from '../i18n'
 
 export type Token = Awaited<ReturnType<TokenProvider>>
@@ -101,7 +102,7 @@ export async function identify(
  * itself.
  */
 export function endSession(url: string, { accessToken }: SessionTokens): void {
-  fetch(new URL('/v1/sessions/current', url), {
+  fetch(new URL('/v1/sessions/current' satisfies keyof paths, url), {
     method: 'DELETE',
     headers: { authorization: `Bearer ${accessToken}` },
   }).catch(() => {})

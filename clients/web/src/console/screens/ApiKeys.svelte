@@ -18,7 +18,7 @@
   let secret = $state('')
 
   async function create() {
-    secret = (await model.api.call('post', '/v1/cluster/api-keys', { body: draft })).key
+    secret = (await model.api.call('post', '/v1/cluster/api-keys', { body: draft! })).key
     poll.refresh()
   }
 

@@ -1,5 +1,6 @@
 <!-- The replicated settings, under the names that `synod settings` uses. -->
 <script lang="ts">
+  import type { Schemas } from '../api'
   import type { Model } from '../model.svelte'
   import Polled from '../parts/Polled.svelte'
   import SettingEditor from '../parts/SettingEditor.svelte'
@@ -13,7 +14,8 @@
   let edited = $state<SettingName>()
 
   async function save(value: SettingValue) {
-    await model.api.call('patch', '/v1/cluster/settings', { body: { [edited!]: value } })
+    const body: Pick<Schemas['ChangeSettingsRequest'], SettingName> = { [edited!]: value }
+    await model.api.call('patch', '/v1/cluster/settings', { body })
     poll.refresh()
   }
 </script>

@@ -38,7 +38,7 @@
     (lastSuccessAt === null || Date.parse(lastFailureAt) > Date.parse(lastSuccessAt))
 
   async function create() {
-    secret = (await model.api.call('post', '/v1/admin/webhooks', { body: draft })).secret
+    secret = (await model.api.call('post', '/v1/admin/webhooks', { body: draft! })).secret
     poll.refresh()
   }
 
