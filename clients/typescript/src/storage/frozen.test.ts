@@ -323,6 +323,15 @@ describe.each(FILES)('%s', (name) => {
       })
     })
 
+    // Version 0.3 converted the keys when it opened a store, but the list only when it was shown.
+    test('the list is converted even if the keys already are', async () => {
+      await storage.transaction('write', (tx) => tx.put('meta', 'keysConverted', true))
+      await store.migrate()
+      const { list, rows } = await store.list.window({ filter: {}, limit: 10, since: Infinity })
+      expect(isLoaded(list)).toBe(true)
+      expect(rows.map(({ id }) => id)).toContain(idOf(TEAM))
+    })
+
     // The fixture of 0.1.0 has no `earlyChanges` row, so this test spells out the row in its stored
     // format.
     test('a change that overtook an acknowledgement is applied', async () => {
