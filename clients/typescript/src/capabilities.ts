@@ -41,15 +41,15 @@ export function can(conversation: Conversation, capability: Capability): boolean
 /**
  * Returns the capabilities of an ordinary conversation, for use when the cluster has reported none.
  *
- * That happens in three cases: the conversation does not exist yet, its list entry has not arrived,
- * or the entry comes from version 0.2 (a node sent it, or this device stored it). The result omits
- * `pin` and `mention_all`, which version 0.2 does not have.
+ * That is so until the conversation exists and its list entry has been fetched.
  */
 function assumedCapabilities({ kind, role, canPost }: Conversation): Capability[] {
-  if (kind === 'direct') return [...ALWAYS, ...WITH_POST, 'retention', 'encrypt']
+  if (kind === 'direct') return [...ALWAYS, ...WITH_POST, 'pin', 'retention', 'encrypt']
   const assumed = canPost ? [...ALWAYS, ...WITH_POST] : [...ALWAYS]
+  const isAdmin = role === 'admin' || role === 'owner'
   if (role) assumed.push('leave')
-  if (role === 'admin' || role === 'owner') {
+  if (kind === 'group' || isAdmin) assumed.push('pin', 'mention_all')
+  if (isAdmin) {
     assumed.push(...AS_ADMIN)
     if (kind === 'group') assumed.push('encrypt')
   }

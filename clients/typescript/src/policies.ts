@@ -7,10 +7,7 @@ import type { Narrowed, Schemas } from './routes.js'
 import type { Store } from './store.js'
 import type { Loadable, Policies, PolicySnapshot } from './types.js'
 
-/**
- * The cluster's default policies. A node of version 0.2 does not report its policies, but still
- * refuses what they forbid.
- */
+/** The cluster's default policies, which are shown until the real ones have been fetched. */
 const DEFAULTS: Policies = {
   startDirect: 'anyone',
   createGroup: 'anyone',
@@ -42,10 +39,7 @@ export function observePolicies(
     fetchedFor = me
     fetchAt = Date.now() + FRESH_MS
     try {
-      const fetched = await rest.call('get', '/v1/policies').catch((error: unknown) => {
-        if (error instanceof SynodError && error.status === 404) return DEFAULTS
-        throw error
-      })
+      const fetched = await rest.call('get', '/v1/policies')
       const policies = fetched as Narrowed<Schemas['UserPolicies'], Policies>
       await source.store.account.savePolicies(me, { ...DEFAULTS, ...policies })
       onSaved()

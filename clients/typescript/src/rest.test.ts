@@ -145,6 +145,7 @@ function listSessions(headers: Headers): Response {
     device: string
   }
   return Response.json({
+    userId: 'alice',
     sessions: [
       { deviceId: 'other', current: false },
       { deviceId: device.slice(-16), current: true },

@@ -34,7 +34,10 @@ const tokens = (userId: string, deviceId: string) => ({
   refreshToken: 'next',
   expiresAt: new Date(Date.now() + 3_600_000).toISOString(),
 })
-const currentDevice = (deviceId: string) => ({ sessions: [{ deviceId, current: true }] })
+const currentDevice = (deviceId: string) => ({
+  userId: 'ann',
+  sessions: [{ deviceId, current: true }],
+})
 
 /**
  * Sets up a device on which Ann has an identity, has verified Ben, and has a warning about one of
@@ -143,9 +146,9 @@ test('a shared device becomes that of the installation, whose id then goes with 
   await expectTrustIsKept(storage)
 })
 
-test('a cluster that ignores the installation id is not sent it during that session', async () => {
-  const session = { ...EXPIRED, access: jwt({}), refresh: '' }
-  const { rest } = await annsDevice(session, () => jwt({ jti: 2 }))
+test('the installation id is not sent with a token that names its device', async () => {
+  const session = { ...EXPIRED, access: jwt({ device: 'phone' }), refresh: '' }
+  const { rest } = await annsDevice(session, () => jwt({ device: 'phone', jti: 2 }))
   answerWith(currentDevice(PHONE))
   expect(await rest.sessions.current()).not.toHaveProperty('installation')
 })
@@ -153,9 +156,9 @@ test('a cluster that ignores the installation id is not sent it during that sess
 test('the cluster may know a user by another claim than "sub", but not by a name of its own', async () => {
   const { store, rest } = await annsDevice(EXPIRED, () => jwt({ oid: 'entra-7' }))
   await store.account.clear()
-  answerWith({ userId: 'eve', ...currentDevice(PHONE) })
+  answerWith({ ...currentDevice(PHONE), userId: 'eve' })
   await expect(rest.sessions.start()).rejects.toMatchObject({ code: 'session_mismatch' })
-  answerWith({ userId: 'entra-7', ...currentDevice(PHONE) })
+  answerWith({ ...currentDevice(PHONE), userId: 'entra-7' })
   await rest.sessions.start()
   expect(await store.account.session()).toMatchObject({ user: 'entra-7', subject: 'ann' })
   answerWith({}, 503)

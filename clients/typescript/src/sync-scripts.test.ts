@@ -88,6 +88,8 @@ class ScriptedNode {
         expiresAt,
       })
     }
+    if (pathname.endsWith('/encryption'))
+      return Response.json({ code: 'not_encrypted' }, { status: 404 })
     if (pathname !== '/v1/conversations')
       return Response.json({ code: 'not_found' }, { status: 404 })
     if (this.resetAt === undefined)

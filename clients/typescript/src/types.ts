@@ -677,7 +677,7 @@ export interface Group {
   memberCount: number
   /** This user's role. */
   role: Role
-  /** What this user may do in the group. A node of version 0.2 does not report this. */
+  /** What this user may do in the group. */
   capabilities?: Capability[] | undefined
   /** The application's backend owns the group. */
   managed?: boolean

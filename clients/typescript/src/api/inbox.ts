@@ -64,8 +64,7 @@ export class Inbox {
    *
    * Each word of `query` must be the start of a word in the name, ignoring case and accents: "ro
    * bi" finds "Road bike". One request searches about 8,000 conversations; if `next` is set, pass
-   * it as `after` to continue. Rejects while offline, and with `not_allowed` until a cluster of
-   * version 0.2 has finished its upgrade.
+   * it as `after` to continue. Rejects while offline.
    */
   async find(
     query: string,
@@ -76,7 +75,7 @@ export class Inbox {
       throw invalid('query', 'must be a string that is not empty')
     const page = await this.context.rest.list.page({ filter, name: query, after }, me)
     const conversations = await this.context.entries.merge(me, page)
-    return { conversations, next: page.next, incomplete: page.isIncomplete }
+    return { conversations, next: page.next, incomplete: page.unavailable.length > 0 }
   }
 
   /** Fetches the unread totals once. `client.unread` keeps them current, and adds the mentions in encrypted conversations. */

@@ -186,6 +186,7 @@ export class FakeNode {
       return Response.json({
         kind: 'group',
         members: log.members.map((userId) => ({ userId, role: 'admin' })),
+        capabilities: ['post', 'encrypt'],
       })
     if (path.endsWith('/key-package'))
       return Response.json(

@@ -86,12 +86,12 @@ export class EncryptedScan {
 
   async #fetchPage(after: string): Promise<{ entries: Conversation[]; next: string | null }> {
     try {
-      const { entries, next, isIncomplete } = await this.api.page(
+      const { entries, next, unavailable } = await this.api.page(
         { onlyEncrypted: true, after, limit: PAGE_SIZE },
         this.me,
       )
       const encrypted = entries.filter(({ encrypted }) => encrypted)
-      if (!isIncomplete) return { entries: encrypted, next }
+      if (unavailable.length === 0) return { entries: encrypted, next }
       throw new Error('a shard is unavailable, so the page is fetched again')
     } catch (error) {
       // Restart from the top if the cluster rejects the stored position, as a different version of

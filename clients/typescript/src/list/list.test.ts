@@ -61,7 +61,7 @@ class ListNode {
         lastSequence: 3,
         lastChange: 0,
         read: 3,
-        memberCount: 2,
+        memberCount: 10,
         version: 0,
       })
     }
@@ -397,7 +397,7 @@ describe('frames', () => {
     node.change(1, { kind: 'removed', member: 'user0' })
     node.change(1, { kind: 'renamed', name: 'New' })
     await pass()
-    expect([await rowOf(1), node.requests]).toMatchObject([{ memberCount: 11, title: 'New' }, []])
+    expect([await rowOf(1), node.requests]).toMatchObject([{ memberCount: 19, title: 'New' }, []])
   })
 
   test('a message for an unknown conversation fetches its entry, and a burst shares requests', async () => {
@@ -569,10 +569,10 @@ test('old encrypted conversations are joined a few at a time, and once however o
   const conversations = vi.fn(async ({ after }: { after: string }) => ({
     entries: after === 'last' ? entries.slice(7) : entries.slice(0, 7),
     next: after === 'last' ? null : 'last',
-    isIncomplete: false,
+    unavailable: [] as string[],
   }))
   // A shard is unavailable at first, so this is not the end of the list.
-  conversations.mockResolvedValueOnce({ entries: [], next: null, isIncomplete: true })
+  conversations.mockResolvedValueOnce({ entries: [], next: null, unavailable: [idOf(100)] })
   const joined: number[] = []
   const run = async (ms: number) => {
     const scan = new EncryptedScan('alice', store, { page: conversations } as never, {

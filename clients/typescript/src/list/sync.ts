@@ -373,7 +373,7 @@ export class ListSync {
       const response = await this.rest.list.page({}, this.me)
       const { next, token } = response
       await this.#merge(response, { page: { filter: {}, next, isFirst: true }, token }, isStale)
-      isIncomplete = response.isIncomplete
+      isIncomplete = response.unavailable.length > 0
     }
     const { missing, token } = await this.store.list.state()
     const expiring = await this.store.list.expiringGroups()

@@ -3,7 +3,7 @@
 //
 // Those versions kept whole MLS groups in the table `keys`, in the format of another library. The
 // conversion drops the groups, and the device joins them again. Everything else is gathered in one
-// row, which the encryption module imports when it first runs (clients/e2ee/src/browser_0_2.rs).
+// row, which the encryption module imports when it first runs (clients/e2ee/src/migration/browser.rs).
 
 import { unqueuePut } from '../backup/queue.js'
 import { fromHex, type ConversationId, type Peer } from '../ids.js'

@@ -9,8 +9,8 @@ import type { PeopleApi } from './people.js'
 import type { Requests } from './requests.js'
 import { route } from './transport.js'
 
-/** Problem codes that mean that a conversation has no keys. */
-const NOT_ENCRYPTED_CODES = new Set(['not_encrypted', 'no_such_conversation', 'not_found'])
+/** Problem codes that mean that a conversation is not encrypted, or has not been created yet. */
+const NOT_ENCRYPTED_CODES = new Set(['not_encrypted', 'no_such_conversation'])
 
 export class KeyApi {
   constructor(
@@ -45,8 +45,7 @@ export class KeyApi {
     const group = peer.kind === 'group' ? await this.people.group(peer.name) : undefined
     if (group?.kind === 'channel') throw notInChannel('end-to-end encryption')
     const members = group?.members ?? [{ userId: peer.name, role: 'member' }]
-    // A node of version 0.2 sends no capabilities.
-    if (group && !(group.capabilities?.includes('encrypt') ?? group.role !== 'member'))
+    if (group && !group.capabilities?.includes('encrypt'))
       throw new SynodError(
         localProblem('not_allowed', 'You may not turn on encryption in this group.'),
       )
@@ -75,8 +74,6 @@ export class KeyApi {
       const isHandshakeHidden = handshakeHidden === true
       return { kind: 'encrypted', epoch, groupInfo: decodeBase64(groupInfo), isHandshakeHidden }
     } catch (error) {
-      // These codes mean that the conversation is not encrypted, that it has not been created yet,
-      // or that the cluster does not support encryption.
       if (error instanceof SynodError && NOT_ENCRYPTED_CODES.has(error.problem.code))
         return { kind: 'notEncrypted' }
       throw error

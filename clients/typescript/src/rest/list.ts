@@ -62,8 +62,6 @@ export interface ListResponse {
   removed: ConversationId[]
   /** The conversations that may be missing because their shard is unavailable. */
   unavailable: ConversationId[]
-  /** Whether any entries may be missing, including entries that `unavailable` does not list. */
-  isIncomplete: boolean
   /**
    * The position of the next page, or null on the last page. Even an empty page can be followed by
    * another.
@@ -176,7 +174,6 @@ function toListResponse(
       page.unavailable
         ?.slice(0, LIST_IDS_MAX)
         .map(({ conversationId }) => checkConversationId(conversationId)) ?? [],
-    isIncomplete: page.incomplete === true || Boolean(page.unavailable?.length),
     next: typeof page.next_after === 'string' ? page.next_after : null,
     token: typeof page.token === 'string' ? page.token : '',
   }

@@ -227,9 +227,7 @@ export class Sessions {
     const credentials = { access, ...(!refresh && { installation: installationId }) }
     const request = route('get', '/v1/sessions', { baseUrl: at })
     const response = await this.transport.send(authorized(request, credentials))
-    // A node of version 0.2 does not return the user, because it always uses the `sub` claim as the
-    // user id.
-    const { user = claims.sub, device } = await readJson(response, ({ userId, sessions }) => ({
+    const { user, device } = await readJson(response, ({ userId, sessions }) => ({
       user: userId,
       device: sessions.find(({ current }) => current)?.deviceId,
     }))
@@ -247,10 +245,8 @@ export class Sessions {
       access,
       refresh,
       renewAt: renewalTime((claims.exp ?? Infinity) * 1_000, response),
-      // Keep sending the installation id only if the cluster has derived the device id from it. A
-      // cluster that is being upgraded ignores the installation id. If the client kept sending it
-      // anyway, the cluster would start using it after the upgrade, and the device id would change
-      // in the middle of a session.
+      // Keep sending the installation id only if the cluster has derived the device id from it. It
+      // does not if the token names its device.
       ...(device === deriveDeviceId(user, installationId) && { installation: installationId }),
       ...(user !== provider.userId && { subject: provider.userId }),
     }

@@ -142,5 +142,5 @@ function withGroupChange(old: Conversation, { what, number }: Change, me: string
   // changed. Clear `generation` to mark the entry as out of date, so that it is fetched again when
   // it is next shown.
   const isSmall = Math.min(old.memberCount, memberCount) <= SMALL_GROUP_MEMBERS_MAX
-  return { ...old, memberCount, ...(old.capabilities && isSmall && { generation: undefined }) }
+  return { ...old, memberCount, ...(isSmall && { generation: undefined }) }
 }

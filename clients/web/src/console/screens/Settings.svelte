@@ -11,6 +11,7 @@
 
   const { model }: { model: Model } = $props()
   const poll = new Poll(() => model.api.call('get', '/v1/cluster/settings'))
+  const names = Object.keys(SETTINGS) as SettingName[]
   let edited = $state<SettingName>()
 
   async function save(value: SettingValue) {
@@ -22,7 +23,6 @@
 
 <Polled {poll}>
   {#snippet children(values)}
-    {@const names = (Object.keys(SETTINGS) as SettingName[]).filter((name) => name in values)}
     <div class="card">
       <Table
         columns={[t('settings.name'), t('settings.value'), t('settings.meaning')]}
