@@ -102,10 +102,9 @@ fn build_rest_reference(target: &Path) -> Result {
 
 fn build_typescript_references(target: &Path) -> Result {
     // TypeDoc needs the code that the SDK generates from the protocol's schemas.
-    let is_installed = paths::workspace_root().join(SDK).join("node_modules").exists();
-    let is_ready = (is_installed || web::install(SDK))
+    let is_ready = web::install(SDK)
         && web::npm(SDK, &["run", "--silent", "generate"])
-        && web::npm(TOOLS_PACKAGE, &["install", "--no-save", "--prefer-offline"]);
+        && web::install(TOOLS_PACKAGE);
     if !is_ready {
         return Err("cannot install TypeDoc and the SDK; they need Node.js 20 and npm".into());
     }
@@ -119,10 +118,12 @@ fn build_typescript_references(target: &Path) -> Result {
 }
 
 /// Builds the Rust client's reference. `build` must be a separate target directory, because
-/// rustdoc's index lists every crate that was documented in the same target directory.
+/// rustdoc's index lists every crate that was documented in the same target directory. The
+/// compiled dependencies are still shared with other builds.
 fn build_rust_reference(build: &Path, target: &Path) -> Result {
     let mut cargo = subprocess::cargo();
     cargo.args(["doc", "--quiet", "--locked", "--no-deps", "--package", "synod-client"]);
+    cargo.env("CARGO_BUILD_BUILD_DIR", std::path::absolute(paths::target_dir())?);
     check(cargo.arg("--target-dir").arg(build).current_dir(paths::workspace_root()))?;
     copy_directory(&build.join("doc"), target)
 }

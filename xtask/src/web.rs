@@ -68,9 +68,14 @@ pub(crate) fn build() -> Option<PathBuf> {
     succeeds(subprocess::cargo().args(arguments)).then(|| paths::target_dir().join("debug"))
 }
 
-/// Installs the locked dependencies of the npm package in this directory of the workspace.
+/// Installs the locked dependencies of the npm package in this directory of the workspace, unless
+/// they were installed after its manifest and its lock file last changed.
 pub(crate) fn install(package: &str) -> bool {
-    npm(package, &["ci", "--ignore-scripts", "--prefer-offline"])
+    let dir = paths::workspace_root().join(package);
+    let modified = |name| dir.join(name).metadata().and_then(|file| file.modified()).ok();
+    let changed = modified("package.json").max(modified("package-lock.json"));
+    modified("node_modules/.package-lock.json") > changed
+        || npm(package, &["ci", "--ignore-scripts", "--prefer-offline"])
 }
 
 /// Runs an npm script that starts the programs in `bin_dir`.
