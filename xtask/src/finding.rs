@@ -26,3 +26,11 @@ impl fmt::Display for Finding {
         }
     }
 }
+
+/// Reports that a check cannot run without `tool`, and returns whether that is acceptable. In CI it
+/// is not, since a run must not pass with fewer checks than another.
+pub(crate) fn report_missing_tool(check: &str, tool: &str) -> bool {
+    let is_ci = std::env::var_os("CI").is_some();
+    println!("{}: {check} ({tool} is not installed)", if is_ci { "failed" } else { "skipped" });
+    !is_ci
+}

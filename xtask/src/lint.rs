@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use crate::{subprocess, web};
+use crate::{finding, pgo, subprocess, web};
 
 /// The npm package that has Prettier, ESLint and their settings.
 const LINT_PACKAGE: &str = "clients";
@@ -28,21 +28,19 @@ pub(crate) fn check_docs() -> bool {
     report_step("rustdoc", status.is_ok_and(|status| status.success()))
 }
 
-/// Returns whether cargo-deny accepts all dependencies. Reports the check as skipped if it is not
-/// installed.
+/// Returns whether the shipped binary, which has no test hooks, compiles without a warning.
+pub(crate) fn check_shipped_features() -> bool {
+    let arguments =
+        [&["clippy", "--locked", "--quiet"], &pgo::SELECTION[..], &["--", "-D", "warnings"]];
+    report_step("shipped features", cargo(&arguments.concat()))
+}
+
+/// Returns whether cargo-deny accepts all dependencies.
 pub(crate) fn check_dependencies() -> bool {
-    let installed = subprocess::cargo()
-        .args(["deny", "--version"])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status()
-        .is_ok_and(|status| status.success());
-    if installed {
-        report_step("dependencies", cargo(&["deny", "check", "bans", "licenses", "sources"]))
-    } else {
-        println!("skipped: dependencies (cargo-deny is not installed)");
-        true
+    if !subprocess::is_installed("cargo-deny", "--version") {
+        return finding::report_missing_tool("dependencies", "cargo-deny");
     }
+    report_step("dependencies", cargo(&["deny", "check", "bans", "licenses", "sources"]))
 }
 
 /// Returns whether all TypeScript, JavaScript and Svelte is formatted and free of ESLint findings.
@@ -54,10 +52,8 @@ pub(crate) fn check_javascript() -> bool {
         )
 }
 
-/// Installs the locked versions of Prettier and ESLint. Unlike `npm ci`, this keeps an installation
-/// that is already up to date, and its caches.
 fn install_javascript_tools() -> bool {
-    let installed = web::npm(LINT_PACKAGE, &["install", "--no-save", "--prefer-offline"]);
+    let installed = web::install(LINT_PACKAGE);
     if !installed {
         eprintln!("failed: cannot install Prettier and ESLint; they need Node.js 20 and npm");
     }

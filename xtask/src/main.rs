@@ -56,10 +56,12 @@ enum Task {
         /// external tools.
         #[arg(long)]
         quick: bool,
-        /// Skip clippy, for example if it already runs as part of the test build.
+        /// Skip clippy, rustdoc and the check of the shipped binary, which compile the workspace.
         #[arg(long)]
-        no_clippy: bool,
+        no_compile: bool,
     },
+    /// Check only that the code compiles without warnings with the features of the shipped binary.
+    Shipped,
     /// Apply the automatic fixes of clippy and ESLint, and format the code.
     Fix,
     /// Check only the deployment files: dashboards, alerts, runbooks, systemd units and Helm
@@ -207,7 +209,8 @@ fn main() -> ExitCode {
         return code;
     }
     let passed = match Arguments::parse().task {
-        Task::Verify { quick, no_clippy } => verify(quick, no_clippy),
+        Task::Verify { quick, no_compile } => verify(quick, no_compile),
+        Task::Shipped => lint::check_shipped_features(),
         Task::Fix => lint::fix(),
         Task::Fuzz { seconds, target, rotate, from, jobs, keep, seed } => {
             fuzz::run(&fuzz::FuzzOptions { seconds, target, rotate, from, jobs, keep, seed })
@@ -239,7 +242,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs all checks even after one fails, so that one run reports every finding.
-fn verify(quick: bool, no_clippy: bool) -> bool {
+fn verify(quick: bool, no_compile: bool) -> bool {
     let tree = SourceTree::read();
     let mut passed = report("edges", &edges::check(&tree));
     passed &= report("tidy", &tidy::check(&tree.sources));
@@ -253,10 +256,11 @@ fn verify(quick: bool, no_clippy: bool) -> bool {
         passed &= deploy::run_external_checks();
         passed &= lint::check_formatting();
         passed &= lint::check_javascript();
-        if !no_clippy {
+        if !no_compile {
             passed &= lint::check_clippy();
+            passed &= lint::check_docs();
+            passed &= lint::check_shipped_features();
         }
-        passed &= lint::check_docs();
         passed &= lint::check_dependencies();
     }
     passed

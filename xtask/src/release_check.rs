@@ -21,7 +21,7 @@ use crate::{paths, subprocess, upgrade};
 ///
 /// A step that starts with `synod` runs the shipped binary instead of `cargo`. A step that starts
 /// with `./` runs a script.
-const STEPS: [(&str, &str); 26] = [
+const STEPS: [(&str, &str); 28] = [
     ("dist", "xtask dist"),
     // The demo exits with 0 only if messages were acknowledged and every fault took effect.
     ("demo", "synod demo --json --for 60s --seed 1 --port-base 7600"),
@@ -50,6 +50,9 @@ const STEPS: [(&str, &str); 26] = [
     ("fuzz", "xtask fuzz --seconds 30 --jobs 2"),
     ("third-party-clients", "xtask external-clients --built target/pgo"),
     ("bindings", "xtask bindings test kotlin python swift --built target/pgo"),
+    // CI runs these two, and `bindings`, only when their inputs have changed.
+    ("examples", "xtask examples --built target/pgo"),
+    ("docs", "xtask docs"),
     ("s3", "xtask s3"),
     ("wasm", "xtask wasm --compare"),
     ("package", "./deploy/debian/try.sh"),

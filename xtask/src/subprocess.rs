@@ -40,6 +40,13 @@ pub(crate) fn succeeds(command: &mut Command) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
+/// Returns whether a program can be run, by passing it the argument that prints its version.
+pub(crate) fn is_installed(name: &str, version_argument: &str) -> bool {
+    let mut command = program(name);
+    command.arg(version_argument).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    succeeds(&mut command)
+}
+
 /// Runs a command. If it cannot be started or does not exit with status 0, returns an error that
 /// names the command.
 pub(crate) fn check(command: &mut Command) -> Result<(), Box<dyn Error>> {

@@ -1,10 +1,12 @@
 //! Validates deployment files with external tools: `systemd-analyze`, `promtool`, `helm` and
-//! `actionlint`. A tool that is not installed is reported as skipped.
+//! `actionlint`. A tool that is not installed is skipped, except in CI.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::finding::report_missing_tool;
 use crate::paths;
+use crate::subprocess::is_installed;
 
 const UNIT: &str = "deploy/systemd/synod.service";
 const WORKFLOWS: &str = ".github/workflows";
@@ -27,7 +29,7 @@ pub(crate) fn run_external_checks() -> bool {
         return false;
     }
     let mut passed = true;
-    if is_installed("systemd-analyze") {
+    if is_installed("systemd-analyze", "--version") {
         let unit = write_test_unit(root, &dir);
         let unit = unit.to_str().expect("the path is valid UTF-8");
         passed &= run_tool("systemd unit", "systemd-analyze", &["verify", "--man=no", unit]);
@@ -35,9 +37,9 @@ pub(crate) fn run_external_checks() -> bool {
         let security = ["security", "--offline=yes", "--no-pager", threshold.as_str(), unit];
         passed &= run_tool("systemd sandbox", "systemd-analyze", &security);
     } else {
-        println!("skipped: systemd unit (systemd-analyze is not installed)");
+        passed &= report_missing_tool("systemd unit", "systemd-analyze");
     }
-    if is_installed("promtool") {
+    if is_installed("promtool", "--version") {
         let rules = root.join(RULES);
         let rules = rules.to_str().expect("the path is valid UTF-8");
         passed &= run_tool("alert rules", "promtool", &["check", "rules", rules]);
@@ -45,30 +47,24 @@ pub(crate) fn run_external_checks() -> bool {
         let tests = tests.to_str().expect("the path is valid UTF-8");
         passed &= run_tool("alert rule tests", "promtool", &["test", "rules", tests]);
     } else {
-        println!(
-            "skipped: alert rule tests (promtool is not installed; only metric names were \
-             checked)"
-        );
+        passed &= report_missing_tool("alert rules", "promtool");
     }
-    if is_installed("helm") {
+    if is_installed("helm", "version") {
         let chart = root.join(CHART);
         let chart = chart.to_str().expect("the path is valid UTF-8");
         passed &= run_tool("helm chart", "helm", &["lint", "--strict", chart]);
         passed &= run_tool("helm template", "helm", &["template", "synod", chart]);
     } else {
-        println!(
-            "skipped: helm chart rendering (helm is not installed; only the templates were \
-             checked)"
-        );
+        passed &= report_missing_tool("helm chart", "helm");
     }
-    if is_installed("actionlint") {
+    if is_installed("actionlint", "--version") {
         let files =
             std::fs::read_dir(root.join(WORKFLOWS)).expect("the directory exists").flatten();
         let files = Vec::from_iter(files.map(|file| file.path().display().to_string()));
         let files = Vec::from_iter(files.iter().map(String::as_str));
         passed &= run_tool("workflows", "actionlint", &files);
     } else {
-        println!("skipped: workflows (actionlint is not installed)");
+        passed &= report_missing_tool("workflows", "actionlint");
     }
     passed
 }
@@ -81,13 +77,6 @@ fn write_test_unit(root: &Path, dir: &Path) -> PathBuf {
     std::fs::write(&path, unit.replace("/usr/bin/synod", "/bin/true"))
         .expect("the directory was just created");
     path
-}
-
-fn is_installed(program: &str) -> bool {
-    let mut command = Command::new(program);
-    command.arg(if program == "helm" { "version" } else { "--version" });
-    let result = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
-    result.is_ok_and(|status| status.success())
 }
 
 fn run_tool(label: &str, program: &str, arguments: &[&str]) -> bool {
