@@ -19,6 +19,7 @@ mod invariants;
 mod jepsen;
 mod lexer;
 mod lint;
+mod old_versions;
 mod paths;
 mod perf;
 mod pgo;
@@ -246,6 +247,7 @@ fn verify(quick: bool, no_compile: bool) -> bool {
     let tree = SourceTree::read();
     let mut passed = report("edges", &edges::check(&tree));
     passed &= report("tidy", &tidy::check(&tree.sources));
+    passed &= report("old-versions", &old_versions::check(&tree));
     passed &= report("test-targets", &test_targets::check(&tree));
     passed &= report("invariants", &invariants::check(&tree));
     passed &= report("specification", &specification::check(&tree));

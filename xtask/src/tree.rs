@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use crate::{lexer, paths};
 
 /// Directories of build output and third-party code.
-const SKIPPED_DIRS: [&str; 3] = ["target", "node_modules", "vendor"];
+const SKIPPED_DIRS: [&str; 5] = ["target", "node_modules", "vendor", "dist", "generated"];
+/// The endings of source files in other languages than Rust.
+const OTHER_SOURCES: [&str; 6] = [".proto", ".ts", ".svelte", ".kt", ".swift", ".py"];
 
 /// All files that the checks inspect. Paths are relative to the workspace root and use `/`.
 #[derive(Default)]
@@ -17,6 +19,8 @@ pub(crate) struct SourceTree {
     pub(crate) manifests: BTreeMap<String, String>,
     /// The text of each Markdown file, by path.
     pub(crate) pages: BTreeMap<String, String>,
+    /// The text of each source file in another language than Rust, by path.
+    pub(crate) other_sources: BTreeMap<String, String>,
     /// The text of the remaining files under `deploy/`, by path.
     pub(crate) deploy: BTreeMap<String, String>,
 }
@@ -94,6 +98,8 @@ impl SourceTree {
             self.manifests.insert(crate_dir.to_owned(), text());
         } else if relative.starts_with("deploy/") {
             self.deploy.insert(relative, text());
+        } else if OTHER_SOURCES.iter().any(|extension| relative.ends_with(extension)) {
+            self.other_sources.insert(relative, text());
         }
     }
 }
