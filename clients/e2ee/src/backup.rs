@@ -10,7 +10,7 @@ mod key;
 
 use chat::{CanonicalId, Seq, UserId};
 use prost::Message;
-use proto::frames::{BackedUpContact, BackedUpIdentity, BackedUpMessage};
+use proto::frames::{BackedUpIdentity, BackedUpMessage};
 use sha2::{Digest as _, Sha256};
 
 use crate::{entropy, incoming, status};
@@ -24,9 +24,6 @@ pub const MESSAGE_PREFIX: &str = "m/";
 /// The prefix of the ids of entries that hold the user's own identity or that of a verified
 /// contact.
 pub const IDENTITY_PREFIX: &str = "i/";
-/// The prefix of the ids of verification entries written by version 0.1. This version reads such
-/// entries but does not write them.
-pub const CONTACT_PREFIX: &str = "v/";
 
 /// An entry as the cluster stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +82,11 @@ pub fn encrypt_identity(
     encrypt(key, user, identity_entry_id(owner), &content)
 }
 
-fn decrypt<T: Message + Default>(key: &BackupKey, user: &UserId, entry: &Entry) -> Option<T> {
+pub(crate) fn decrypt<T: Message + Default>(
+    key: &BackupKey,
+    user: &UserId,
+    entry: &Entry,
+) -> Option<T> {
     T::decode(key.decrypt(user, &entry.id, &entry.data)?.as_slice()).ok()
 }
 
@@ -123,13 +124,6 @@ pub fn decrypt_identity(
     Some((owner, content))
 }
 
-/// Decrypts a contact entry that version 0.1 wrote. Returns the contact and whether they were
-/// verified, or `None` if the entry is damaged.
-pub fn decrypt_contact(key: &BackupKey, user: &UserId, entry: &Entry) -> Option<(UserId, bool)> {
-    let content: BackedUpContact = decrypt(key, user, entry)?;
-    Some((entry_owner(entry, CONTACT_PREFIX, &content.user)?, !content.signature_keys.is_empty()))
-}
-
 /// Returns the user that an entry is about.
 ///
 /// The user id is normally the part of the entry's id after `prefix`. A user id that does not fit
@@ -137,7 +131,7 @@ pub fn decrypt_contact(key: &BackupKey, user: &UserId, entry: &Entry) -> Option<
 ///
 /// The entry's id must start with `prefix` in both cases. Without that check, a node could return
 /// an entry of another kind, whose fields would be misread.
-fn entry_owner(entry: &Entry, prefix: &str, long_id: &str) -> Option<UserId> {
+pub(crate) fn entry_owner(entry: &Entry, prefix: &str, long_id: &str) -> Option<UserId> {
     let name = entry.id.strip_prefix(prefix)?;
     UserId::parse(if long_id.is_empty() { name } else { long_id }).ok()
 }

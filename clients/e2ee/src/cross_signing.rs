@@ -162,14 +162,7 @@ pub(crate) fn make_grant(
 ) -> Result<Vec<u8>, IdentityError> {
     let shows_code =
         |device: &&PublishedDevice| code.mac(&device.approval_key) == device.approval_mac;
-    let Some(device) = devices.devices.iter().find(shows_code) else {
-        let is_outdated = devices.has_approval_id(&code.id_of_version_0_2());
-        return Err(if is_outdated {
-            IdentityError::OutdatedDevice
-        } else {
-            IdentityError::WrongCode
-        });
-    };
+    let device = devices.devices.iter().find(shows_code).ok_or(IdentityError::WrongCode)?;
     let entry = identity.to_entry().encode_to_vec();
     let sealed = Crypto::default().hpke_seal(HPKE, &device.approval_key, GRANT_INFO, &[], &entry);
     let sealed = sealed.map_err(|_| IdentityError::WrongCode)?;

@@ -43,7 +43,7 @@ const SIGNER_ENTRY: &str = "signer";
 const PACKAGES_ENTRY: &str = "packages";
 /// The last key package that the cluster has accepted.
 const ACCEPTED_ENTRY: &str = "accepted-package";
-/// How many key packages the device has created since version 0.3, as 8 big-endian bytes.
+/// How many key packages the device has created, as 8 big-endian bytes.
 const PACKAGE_COUNT_ENTRY: &str = "package-count";
 /// The id of the device that the keys belong to, in hexadecimal.
 const DEVICE_ENTRY: &str = "device";
@@ -108,7 +108,7 @@ impl LocalDevice {
         counter(&self.key_store, GENERATION_ENTRY)
     }
 
-    /// Returns how many key packages the device has created since version 0.3.
+    /// Returns how many key packages the device has created.
     ///
     /// A package's private keys are deleted once this count has grown by [`PACKAGES_RETAINED`]
     /// since the package was created.
@@ -161,8 +161,8 @@ impl LocalDevice {
         self.key_store.entry(ACCEPTED_ENTRY).as_deref() == Some(package)
     }
 
-    /// Returns whether there is no key package, or the newest is due for renewal at cluster time
-    /// `now`.
+    /// Returns whether there is no key package that others would add, or the newest is due for
+    /// renewal at cluster time `now`.
     pub(crate) fn needs_new_package(&self, now: Timestamp) -> bool {
         let current = self
             .key_package()
@@ -234,13 +234,7 @@ pub(crate) fn lifetime_until(expires_at: u64) -> Lifetime {
 
 /// Returns the Unix time in seconds from which a package must not be added to a group.
 fn expires_at(package: &KeyPackage) -> u64 {
-    let lifetime = package.life_time();
-    if lifetime.not_before() == 0 {
-        lifetime.not_after().saturating_sub(LIFETIME_EXCESS_SECONDS)
-    } else {
-        // Clients before 0.3 put the real expiry time in the `Lifetime`.
-        lifetime.not_after()
-    }
+    package.life_time().not_after().saturating_sub(LIFETIME_EXCESS_SECONDS)
 }
 
 /// Returns the content of a key package's cross-signing extension, without validating the package.
@@ -268,6 +262,11 @@ pub(crate) fn cross_signing_extension(package: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Parses a key package and checks that it may be added now, including its signature and its age.
+///
+/// A package is added only if its `Lifetime` is current on every member's clock, however late that
+/// member processes the commit. Otherwise Mallory could publish a package that ends in a minute, or
+/// that has only just begun. A member who is away, or whose clock is slow, could not follow the
+/// commit that adds it, and would lose the messages after that commit.
 pub(crate) fn parse_key_package(
     provider: &impl openmls::prelude::OpenMlsProvider,
     bytes: &[u8],
@@ -279,6 +278,9 @@ pub(crate) fn parse_key_package(
     let package: KeyPackageIn = package;
     let package = package.validate(provider.crypto(), ProtocolVersion::Mls10);
     let package = package.map_err(KeysError::invalid_input)?;
+    if package.life_time().not_before() != 0 {
+        return Err(KeysError::invalid_input("the key package's lifetime does not begin in 1970"));
+    }
     if expires_at(&package) <= entropy::unix_time_seconds() {
         return Err(KeysError::invalid_input("the key package has expired"));
     }

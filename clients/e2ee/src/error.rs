@@ -41,16 +41,8 @@ pub enum IdentityError {
     /// No other device of the user has this code.
     #[error("none of your other devices has this approval code: check it for typing errors")]
     WrongCode,
-    /// The device with this approval code runs version 0.2. It was not approved, because that would
-    /// be unsafe.
-    ///
-    /// Version 0.2 supports only an older way to transfer the identity key. Anyone who learns the
-    /// code, even much later, could decrypt such a transfer.
-    #[error("the device with this code is out of date: update it, and enter its new code")]
-    OutdatedDevice,
-    /// The contact has no approved device, for example because all of their devices run version
-    /// 0.1.
-    #[error("this user cannot be verified yet: they need an approved device with a current client")]
+    /// The contact has no approved device.
+    #[error("this user cannot be verified yet: they need an approved device")]
     NoIdentity,
     /// The contact is this device's own user.
     #[error("you cannot verify yourself: approve your other devices instead")]

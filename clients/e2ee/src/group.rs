@@ -1,10 +1,12 @@
 //! Wrapper around an OpenMLS group: creating, joining, committing, encrypting and decrypting, with
 //! messages as bytes. The `group_state` module decides when to do each.
 
+use std::collections::BTreeSet;
+
 use chat::limits::HANDSHAKE_BYTES_MAX;
 use chat::{ConversationId, Epoch, mls_base_epoch, mls_group_id};
 use openmls::messages::group_info::VerifiableGroupInfo;
-use openmls::prelude::tls_codec::{Serialize as _, Size as _};
+use openmls::prelude::tls_codec::{Deserialize as _, Serialize as _, Size as _, VLBytes};
 use openmls::prelude::{
     BasicCredential, CommitMessageBundle, Credential, GroupId, KeyPackage, KeyPackageVerifyError,
     LeafNodeIndex, MIXED_PLAINTEXT_WIRE_FORMAT_POLICY, MlsGroup, MlsGroupJoinConfig,
@@ -12,7 +14,7 @@ use openmls::prelude::{
     ProcessMessageError, ProcessedMessageContent, Sender, SenderRatchetConfiguration,
     StagedWelcome, ValidationError, Verifiable as _,
 };
-use proto::mls::{LEAVES_MAX, MessageKind};
+use proto::mls::MessageKind;
 
 use crate::crypto::CIPHER_SUITE;
 use crate::device::LocalDevice;
@@ -54,8 +56,8 @@ impl CommitBundle {
 /// data.
 pub(crate) struct DecryptedMessage {
     pub(crate) sender: DeviceIdentity,
-    /// The key that signed the message. Empty if the message is from an epoch that ended while this
-    /// device ran version 0.1.
+    /// The key that signed the message. Empty if the message is from a past epoch whose leaf keys
+    /// are not stored.
     pub(crate) sender_key: Vec<u8>,
     pub(crate) aad: Vec<u8>,
     pub(crate) content: Vec<u8>,
@@ -67,8 +69,8 @@ pub(crate) enum CommitOutcome {
     Merged,
     /// The commit removed this device.
     Removed,
-    /// The commit adds a key package from a client before 0.3, and the package's `Lifetime` has
-    /// ended according to this device's clock.
+    /// The commit adds a key package whose `Lifetime` is not current on this device's clock. This
+    /// device [adds no such package](crate::device::parse_key_package), but another member may.
     ///
     /// OpenMLS refuses such a commit, although it may have been valid when it was made.
     PackageExpired,
@@ -109,8 +111,17 @@ impl OpenMlsGroup {
         id: ConversationId,
         base: u64,
     ) -> Result<OpenMlsGroup, KeysError> {
+        OpenMlsGroup::with_id(key_store, device, group_id(id, base), base)
+    }
+
+    fn with_id(
+        key_store: &KeyStore,
+        device: &LocalDevice,
+        id: GroupId,
+        base: u64,
+    ) -> Result<OpenMlsGroup, KeysError> {
         let mls = MlsGroup::builder()
-            .with_group_id(group_id(id, base))
+            .with_group_id(id)
             .ciphersuite(CIPHER_SUITE)
             .with_wire_format_policy(MIXED_PLAINTEXT_WIRE_FORMAT_POLICY)
             .use_ratchet_tree_extension(true)
@@ -181,11 +192,42 @@ impl OpenMlsGroup {
         additions: Vec<KeyPackage>,
     ) -> Result<CommitBundle, KeysError> {
         limits::check_additions(&additions)?;
-        // Key packages that are each valid can conflict with each other, for example by sharing a
-        // key. Such a conflict must not block the commit, so on failure try again without any
-        // additions. The devices that are left out join later by an external commit.
-        self.stage_commit(key_store, device, removals.clone(), additions)
+        // A validly signed key package can still be unusable. If one such package kept the others
+        // out, its publisher could make absent devices lose messages. So on failure try again with
+        // the usable packages, and only then with none. The devices that are left out join later by
+        // an external commit.
+        self.stage_commit(key_store, device, removals.clone(), additions.clone())
+            .or_else(|_| {
+                let usable = self.usable_packages(device, additions)?;
+                self.stage_commit(key_store, device, removals.clone(), usable)
+            })
             .or_else(|_| self.stage_commit(key_store, device, removals, Vec::new()))
+    }
+
+    /// Returns the packages that can be added to an empty group, and that share no key with a leaf
+    /// or with an earlier package. The work for each package does not depend on the group's size.
+    fn usable_packages(
+        &self,
+        device: &LocalDevice,
+        packages: Vec<KeyPackage>,
+    ) -> Result<Vec<KeyPackage>, KeysError> {
+        let scratch = KeyStore::default();
+        let mut trial = OpenMlsGroup::with_id(&scratch, device, self.mls.group_id().clone(), 0)?;
+        let mut keys: BTreeSet<Vec<u8>> = self.mls.members().map(|it| it.encryption_key).collect();
+        let mut usable = Vec::new();
+        for package in packages {
+            let init_key = package.hpke_init_key().as_slice().to_vec();
+            let leaf_key = encryption_key(&package)?;
+            if keys.contains(&init_key) || keys.contains(&leaf_key) {
+                continue;
+            }
+            if trial.stage_commit(&scratch, device, Vec::new(), vec![package.clone()]).is_ok() {
+                trial.clear_pending_commit(&scratch)?;
+                keys.extend([init_key, leaf_key]);
+                usable.push(package);
+            }
+        }
+        Ok(usable)
     }
 
     fn stage_commit(
@@ -330,12 +372,6 @@ impl OpenMlsGroup {
         self.base.saturating_add(self.mls.epoch().as_u64())
     }
 
-    /// Whether the tree exceeds [`LEAVES_MAX`]. This can happen with a tree that version 0.1
-    /// stored.
-    pub(crate) fn is_too_wide(&self) -> bool {
-        self.mls.members().any(|member| member.index.usize() >= LEAVES_MAX)
-    }
-
     /// Returns whether this device's leaf in the group is the leaf node from `package`.
     pub(crate) fn was_added_with(&self, package: &KeyPackage) -> bool {
         self.mls.own_leaf_node() == Some(package.leaf_node())
@@ -402,6 +438,13 @@ impl OpenMlsGroup {
             .map(|leaf| (leaf.index, credential_identity(&leaf.credential), leaf.signature_key))
             .collect()
     }
+}
+
+/// Returns the encryption key of a package's leaf. OpenMLS reveals it only in encoded form.
+fn encryption_key(package: &KeyPackage) -> Result<Vec<u8>, KeysError> {
+    let encoded = package.leaf_node().encryption_key().tls_serialize_detached();
+    let key = encoded.and_then(VLBytes::tls_deserialize_exact).map_err(KeysError::failed)?;
+    Ok(key.as_slice().to_vec())
 }
 
 fn leaf_keys_name(epoch: u64) -> String {

@@ -6,6 +6,8 @@
 //! and refuses the others. A commit of this device therefore stays pending until the device knows
 //! whether it was accepted or refused.
 
+mod migration;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -22,7 +24,7 @@ use crate::device::{LocalDevice, parse_key_package};
 use crate::group::{CommitBundle, CommitOutcome, DecryptedMessage, OpenMlsGroup, PAST_EPOCHS};
 use crate::key_store::{KeyStore, SecretChanges, SecretMap};
 use crate::metadata::{
-    GroupMetadata, HandshakeKind, MembershipState, PendingHandshake, RetiredGroup, UsedWelcomes,
+    GroupMetadata, HandshakeKind, MembershipState, PendingHandshake, RetiredGroup,
 };
 use crate::{DeviceIdentity, KeysError, digests};
 use crate::{EncryptionRefusal, NewDevice, Secret, UnreadableReason, outgoing, status};
@@ -75,13 +77,10 @@ impl MlsGroupState {
         generation: u64,
     ) -> Result<MlsGroupState, KeysError> {
         let key_store = KeyStore::restore(&SecretMap::from_iter(rows))?;
-        let mut metadata: GroupMetadata = match key_store.entry(METADATA_ENTRY) {
+        let metadata: GroupMetadata = match key_store.entry(METADATA_ENTRY) {
             Some(stored) => proto::json::from_slice(&stored).map_err(KeysError::corrupt)?,
             None => GroupMetadata::default(),
         };
-        if metadata.welcomes.is_none() {
-            metadata.welcomes.insert(UsedWelcomes::default()).unrecorded_until = metadata.since;
-        }
         let mut state = MlsGroupState {
             id,
             group: OpenMlsGroup::load(&key_store, id, metadata.base)?,
@@ -94,15 +93,7 @@ impl MlsGroupState {
             // instead of waiting.
             state.metadata.pending_handshake = None;
         }
-        if state.group.as_ref().is_some_and(OpenMlsGroup::is_too_wide) {
-            state.handshake_refused(true)?;
-            state.leave();
-        }
-        if state.key_store.entry(KNOWN_KEYS_ENTRY).is_none() {
-            // The entry is missing if an earlier release joined the group, because that release did
-            // not record the tree's keys. Record them now.
-            state.record_tree();
-        }
+        migration::upgrade(&mut state)?;
         if state.metadata.generation != generation {
             state.discard_history();
             state.key_store.remove_entries_under(CIPHERTEXT_PREFIX);
@@ -856,11 +847,8 @@ impl MlsGroupState {
         self.group = joined.ok().flatten().filter(|group| {
             group.epoch().checked_sub(1) == Some(epoch)
                 && group.verify_group_info(&self.key_store, device, &handshake.group_info).is_ok()
-                && welcomes.record(
-                    device.package_count(),
-                    group.epoch(),
-                    group.epoch_authenticator(),
-                )
+                && !migration::may_have_used_welcome(welcomes, device, group.epoch())
+                && welcomes.record(device.package_count(), group.epoch_authenticator())
         });
         match &self.group {
             Some(group) => {

@@ -133,7 +133,7 @@ impl Keyring {
     ) -> Result<Keyring, KeysError> {
         let is_new = secrets.is_empty();
         let mut device = LocalDevice::restore(own, &SecretMap::from_iter(secrets))?;
-        let trust = TrustStore::restore(device.identity().user.clone(), &device.key_store)?;
+        let trust = TrustStore::restore(device.identity().user.clone(), &mut device.key_store)?;
         device.set_cross_signing(trust.extension(&device))?;
         let mut lookups = LookupSchedule::default();
         lookups.request(&device.identity().user);
@@ -156,9 +156,8 @@ impl Keyring {
         for id in keys.unfinished() {
             keys.resume(id);
         }
-        // Check every conversation once for unfinished work in two cases. After a new sign-in, the
-        // device must join every MLS group again. After an upgrade from version 0.2, there is no
-        // record of which conversations have work left.
+        // Check every conversation for unfinished work, unless that was done in this generation.
+        // After a new sign-in, the device must join every MLS group again.
         let generation = generation.to_be_bytes().to_vec();
         if !is_new && keys.entry(REVIEWED_GENERATION_ENTRY).as_ref() != Some(&generation) {
             keys.start_review();

@@ -43,7 +43,6 @@
 //!    message that adds it to a group) only once, and shows each message of a sender only once.
 
 pub mod backup;
-pub mod browser_0_2;
 mod cross_signing;
 mod crypto;
 mod device;
@@ -62,6 +61,7 @@ mod keyring;
 mod limits;
 mod lookups;
 mod metadata;
+pub mod migration;
 pub mod outgoing;
 mod pieces;
 mod requests;

@@ -79,8 +79,7 @@ impl RetiredGroup {
 /// has a package that could open it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UsedWelcomes {
-    /// The highest epoch for which a Welcome may have been used without being recorded. Version 0.2
-    /// did not record the Welcomes that it used.
+    /// The highest epoch for which a Welcome may have been used without being recorded.
     pub(crate) unrecorded_until: u64,
     /// One pair for each Welcome that the device has used. The pair holds the number of key
     /// packages that the device had created by then, and the authenticator of the Welcome's epoch.
@@ -88,14 +87,13 @@ pub(crate) struct UsedWelcomes {
 }
 
 impl UsedWelcomes {
-    /// Records that the device uses a Welcome to `epoch`. Returns false if the Welcome must not be
-    /// used, because it may have been used before or the limit on Welcomes is reached.
-    pub(crate) fn record(&mut self, package_count: u64, epoch: u64, authenticator: &[u8]) -> bool {
+    /// Records that the device uses a Welcome. Returns false if the Welcome must not be
+    /// used, because it has been used before or the limit on Welcomes is reached.
+    pub(crate) fn record(&mut self, package_count: u64, authenticator: &[u8]) -> bool {
         let can_be_opened = |count_then: u64| package_count < count_then + PACKAGES_RETAINED as u64;
         self.used.retain(|(count_then, _)| can_be_opened(*count_then));
         let authenticator = hex::encode(authenticator);
         let is_new = self.used.iter().all(|(_, used)| *used != authenticator)
-            && (epoch > self.unrecorded_until || !can_be_opened(0))
             && self.used.len() < USED_WELCOMES_MAX;
         if is_new {
             self.used.push((package_count, authenticator));
@@ -151,8 +149,7 @@ pub(crate) struct GroupMetadata {
     /// The device's generation when this metadata was written. If it is lower than the current
     /// generation, the metadata belongs to an earlier sign-in.
     pub(crate) generation: u64,
-    /// The Welcomes that the device has already used. `None` in metadata that was stored by version
-    /// 0.2.
+    /// The Welcomes that the device has already used. `None` if it has kept no record yet.
     pub(crate) welcomes: Option<UsedWelcomes>,
     pub(crate) recipient: Option<StoredRecipient>,
     /// The devices that were added to the MLS group, but have not been announced as new yet. This

@@ -151,7 +151,7 @@ mod tests {
             whole in value(),
             updates in prop::collection::vec(value(), 1..4),
         ) {
-            // Version 0.2 stored every value whole.
+            // A value of any size may be stored whole.
             let mut rows = SecretMap::from([(b"name".to_vec(), whole)]);
             for update in updates {
                 let (_, mut stored) = StoredPieces::join(&rows).expect("intact");

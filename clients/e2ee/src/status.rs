@@ -103,7 +103,7 @@ impl EncryptionStatus {
     }
 
     /// Returns the device that signed a decrypted message. `None` if this device sent the message,
-    /// or if a client older than 0.3 decrypted it.
+    /// or if the message was stored without its signer.
     pub fn signer(message: &frames::Message) -> Option<&frames::Signer> {
         match &message.body.as_ref()?.sealed.as_ref()?.content {
             Some(Content::Signer(signer)) => Some(signer),

@@ -255,9 +255,69 @@ fn absent_device_follows_a_commit_whose_key_package_has_expired_since() {
     assert!(world.blamed(ben).is_empty());
 }
 
+/// Returns lifetimes that are current now, but are not on every clock or will not stay so.
+fn clock_dependent_lifetimes() -> [openmls::prelude::Lifetime; 4] {
+    let now = entropy::unix_time_seconds();
+    let distant = device::lifetime_until(now + 80 * 86_400).not_after();
+    [(now - 3600, now + 84 * 86_400), (1, now + 600), (0, now + 600), (now - 1, distant)]
+        .map(|(not_before, not_after)| openmls::prelude::Lifetime::init(not_before, not_after))
+}
+
+#[test]
+fn key_package_that_an_absent_device_might_refuse_is_not_added() {
+    for lifetime in clock_dependent_lifetimes() {
+        let (mut world, [anna, ben, cara]) = group_that_lacks_cara();
+        world.with_keys(cara, |keys, _| keys.device.create_package(lifetime)).expect("created");
+        assert!(world.serve_request(cara), "cara publishes the package");
+        let tablet = world.add_device("ben");
+        assert!(world.serve_request(tablet), "the tablet publishes a proper one");
+        world.rekey(anna);
+        world.enqueue(anna, "after the commit");
+        while world.serve_request(anna) | world.send_next(anna) {}
+        world.deliver_whole_log(ben);
+        assert_eq!(world.take_new_devices(ben), ["ben"], "{lifetime:?}");
+        assert_eq!(world.texts(ben), ["after the commit"]);
+    }
+}
+
+#[test]
+fn device_replaces_a_key_package_that_nobody_would_add() {
+    for lifetime in clock_dependent_lifetimes() {
+        let (mut world, [anna, _, cara]) = group_that_lacks_cara();
+        world.with_keys(cara, |keys, _| keys.device.create_package(lifetime)).expect("created");
+        assert!(world.serve_request(cara), "cara publishes the package");
+        world.crash(cara);
+        world.with_keys(cara, |keys, _| keys.renew_package_if_due(Timestamp(1))).expect("renewed");
+        assert!(world.serve_request(cara), "cara publishes its replacement");
+        world.rekey(anna);
+        world.enqueue(anna, "welcome");
+        while world.serve_request(anna) | world.send_next(anna) {}
+        world.deliver_whole_log(cara);
+        assert_eq!(world.texts(cara), ["welcome"], "{lifetime:?}");
+    }
+}
+
+#[test]
+fn members_follow_a_commit_with_a_key_package_that_they_would_not_add() {
+    for lifetime in clock_dependent_lifetimes() {
+        let (mut world, [anna, ben, cara]) = group_that_lacks_cara();
+        world.with_keys(cara, |keys, _| keys.device.create_package(lifetime)).expect("created");
+        world.commit_unpublished_device(anna, cara);
+        assert!(world.send_next(anna));
+        world.force_send(anna, "after the commit");
+        // Cara has replaced the package by the time that its Welcome arrives.
+        world.with_keys(cara, |keys, _| keys.renew_package_if_due(Timestamp(1))).expect("renewed");
+        for device in [ben, cara] {
+            world.deliver_whole_log(device);
+            assert_eq!(world.texts(device), ["after the commit"], "{lifetime:?}");
+            assert!(world.blamed(device).is_empty());
+        }
+    }
+}
+
 #[test]
 #[expect(clippy::disallowed_methods, reason = "OpenMLS reads the real clock")]
-fn key_package_of_version_0_2_whose_lifetime_has_ended_blames_nobody() {
+fn commit_with_a_key_package_whose_lifetime_has_ended_blames_nobody() {
     let (mut world, [anna, ben, cara]) = group_that_lacks_cara();
     // OpenMLS compares a key package's lifetime with the real clock, on both anna's and ben's
     // device. So the package must really expire between anna's commit and its delivery to ben.

@@ -8,7 +8,7 @@
 //!
 //! `docs/design/encryption.md` explains encryption and verification with an example.
 
-mod version_0_1;
+mod migration;
 
 use std::collections::BTreeMap;
 
@@ -55,8 +55,8 @@ pub enum IdentityStatus {
 struct ContactVersion {
     /// Unix time in milliseconds.
     changed_at: u64,
-    /// The contact's identity key. Empty if the verification was removed, or was made by version
-    /// 0.1.
+    /// The contact's identity key. Empty if the verification was removed, or is outdated and names
+    /// no key.
     key: Vec<u8>,
     is_outdated: bool,
 }
@@ -81,8 +81,9 @@ struct StoredTrust {
     is_identity_uploaded: bool,
     approval_code: [u8; ApprovalCode::BYTES],
     /// The seed of this device's key pair for approvals. Another device encrypts a grant (the
-    /// user's identity key) to that key pair. It is `None` in data from version 0.2.
-    approval_seed: Option<[u8; 32]>,
+    /// user's identity key) to that key pair.
+    #[serde(default)]
+    approval_seed: [u8; 32],
     /// The user's devices as they were last listed, each with the identity that has signed it.
     own_devices: Option<Vec<(DeviceId, Option<PublicIdentity>)>>,
     grants: Vec<Grant>,
@@ -114,31 +115,24 @@ impl std::fmt::Debug for TrustStore {
 }
 
 impl TrustStore {
-    pub(crate) fn restore(user: UserId, key_store: &KeyStore) -> Result<TrustStore, KeysError> {
+    pub(crate) fn restore(user: UserId, key_store: &mut KeyStore) -> Result<TrustStore, KeysError> {
         let entry = key_store.entry(TRUST_ENTRY);
         let stored = match &entry {
             Some(entry) => proto::json::from_slice(entry).map_err(KeysError::corrupt)?,
-            None => StoredTrust {
-                contacts: version_0_1::contacts(key_store)?,
-                ..StoredTrust::default()
-            },
+            None => StoredTrust::default(),
         };
         let mut trust = TrustStore {
             user,
             stored,
             needs_review: false,
             peers: BTreeMap::new(),
-            revision: u64::from(entry.is_none()),
+            revision: 0,
             saved_revision: 0,
         };
-        if trust.stored.approval_seed.is_none() {
-            // A store without an approval seed was written by version 0.2. Withdraw any grants in
-            // it, because a grant of that version can be decrypted with the approval code alone.
-            trust.stored.grants.clear();
+        if entry.is_none() {
             trust.renew_approval_secrets();
         }
-        // Version 0.1 let users verify themselves. Remove such a verification.
-        trust.stored.contacts.remove(&trust.user);
+        migration::upgrade(&mut trust, key_store)?;
         let verified = trust.stored.contacts.keys().filter(|user| trust.has_verification(user));
         let peers = verified.map(|user| (ConversationId::direct(&trust.user, user), user.clone()));
         trust.peers = peers.collect();
@@ -150,7 +144,6 @@ impl TrustStore {
             self.saved_revision = self.revision;
             let stored = serde_json::to_vec(&self.stored).expect("user ids are valid JSON keys");
             key_store.put_entry(TRUST_ENTRY, stored);
-            key_store.remove_entry(version_0_1::CONTACTS_ENTRY);
         }
     }
 
@@ -169,14 +162,13 @@ impl TrustStore {
     }
 
     fn approval_secrets(&self) -> ApprovalSecrets {
-        let seed = self.stored.approval_seed.expect("created when the store is restored");
-        ApprovalSecrets { code: self.approval_code(), seed }
+        ApprovalSecrets { code: self.approval_code(), seed: self.stored.approval_seed }
     }
 
     fn renew_approval_secrets(&mut self) {
         let stored = self.stored_mut();
         stored.approval_code = entropy::random_bytes();
-        stored.approval_seed = Some(entropy::random_bytes());
+        stored.approval_seed = entropy::random_bytes();
     }
 
     pub(crate) fn take_needs_review(&mut self) -> bool {
@@ -259,8 +251,7 @@ impl TrustStore {
     /// identity key, encrypted for that device.
     ///
     /// # Errors
-    /// [`IdentityError::NotApproved`], [`IdentityError::WrongCode`] or
-    /// [`IdentityError::OutdatedDevice`].
+    /// [`IdentityError::NotApproved`] or [`IdentityError::WrongCode`].
     pub fn approve_device(
         &mut self,
         own_devices: &DeviceList,
@@ -455,9 +446,8 @@ impl TrustStore {
 
     /// Records an unapproved device. Returns whether that changed the warnings.
     pub(crate) fn warn(&mut self, user: &UserId, leaf: DeviceKey) -> bool {
-        // Do not warn about a contact who has no trusted identity key. This happens if version 0.1
-        // made the verification. Without the key, none of the contact's devices could count as
-        // approved, so all of them would cause warnings.
+        // Do not warn about a contact who has no trusted identity key. Without the key, none of the
+        // contact's devices could count as approved, so all of them would cause warnings.
         if *user != self.user && self.trusted_key(user).is_none() {
             return false;
         }
@@ -552,15 +542,10 @@ impl TrustStore {
     /// Also call this after uploading an entry, to record that the backup now has it. Returns false
     /// if the entry is damaged or of another kind.
     pub fn merge_encrypted(&mut self, key: &BackupKey, entry: &backup::Entry) -> bool {
-        if let Some((owner, identity)) = backup::decrypt_identity(key, &self.user, entry) {
-            self.merge_entry(&owner, &identity);
-        } else if let Some((owner, is_verified)) = backup::decrypt_contact(key, &self.user, entry) {
-            if is_verified {
-                self.merge_entry_of_0_1(&owner);
-            }
-        } else {
-            return false;
-        }
+        let Some((owner, identity)) = backup::decrypt_identity(key, &self.user, entry) else {
+            return migration::merge_contact_entry(self, key, entry);
+        };
+        self.merge_entry(&owner, &identity);
         true
     }
 

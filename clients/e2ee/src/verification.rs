@@ -26,7 +26,7 @@ pub enum Verification {
     /// The contact has an unapproved device in this conversation, which pauses sending, or there is
     /// a [warning](TrustStore::warnings) about such a device.
     UnapprovedDevice,
-    /// The contact's identity has changed since it was verified, or was verified with version 0.1.
+    /// The contact's identity has changed since it was verified, or the verification names no key.
     /// Sending is paused until the user verifies the contact again or removes the verification.
     Changed,
 }

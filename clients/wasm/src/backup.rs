@@ -75,8 +75,8 @@ impl Device {
         let key = backup_key(keys)?;
         let mut entries = Vec::new();
         for message in from_js::<Vec<Message>>(messages)? {
-            // Skip a body that fails to decode. That can happen because version 0.2 stored a body
-            // exactly as its sender had encoded it.
+            // Skip a body that fails to decode. One damaged message must not keep the others out of
+            // the backup.
             let Ok(body) = MessageBody::decode(message.body.as_slice()) else { continue };
             let mut signer = message.signer.as_ref().map(Signer::to_frame).transpose()?;
             signer.iter_mut().for_each(|it| self.keys.recheck_signer(&message.sender, it));

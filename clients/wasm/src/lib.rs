@@ -11,8 +11,8 @@
 
 mod backup;
 mod device;
-mod import;
 mod messages;
+mod migration;
 mod requests;
 mod source;
 mod trust;

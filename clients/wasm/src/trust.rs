@@ -38,7 +38,6 @@ fn refuse(error: IdentityError) -> JsValue {
         IdentityError::NotApproved => "device_not_approved",
         IdentityError::InvalidCode => "invalid_approval_code",
         IdentityError::WrongCode => "wrong_approval_code",
-        IdentityError::OutdatedDevice => "outdated_device",
         IdentityError::NoIdentity | IdentityError::OwnUser => "no_identity",
         IdentityError::NotCurrent => "safety_number_changed",
         IdentityError::ResetBlocked => "reset_blocked",

@@ -78,11 +78,6 @@ impl ApprovalCode {
         }
     }
 
-    /// Returns the approval id that a device of version 0.2 publishes for this code.
-    pub(crate) fn id_of_version_0_2(&self) -> String {
-        hex::encode(hkdf::<16>(&self.0, b"synod device approval v1 id"))
-    }
-
     /// Returns a MAC of `approval_key` under a key derived from this code. It proves that
     /// `approval_key` belongs to the device that displays this code.
     pub(crate) fn mac(&self, approval_key: &[u8]) -> Vec<u8> {
@@ -223,7 +218,6 @@ mod tests {
     fn approval_code_matches_the_test_vector() {
         let code: ApprovalCode = "000G-40R4-0M30-E209-185G-R38E".parse().expect("valid");
         assert_eq!(code.key().id, "ae4fbbb49da12523412a9605a3290c50");
-        assert_eq!(code.id_of_version_0_2(), "f4b9d8d04fd2069f32fdece97d571631");
     }
 
     #[test]

@@ -4,9 +4,10 @@ use proto::frames::{BackedUpContact, BackedUpIdentity};
 
 use super::simulation::user;
 use crate::backup::{
-    BackupKey, RecoveryKey, decrypt_contact, decrypt_identity, encrypt, encrypt_identity,
-    message_entry_id, parse_message_entry_id,
+    BackupKey, RecoveryKey, decrypt_identity, encrypt, encrypt_identity, message_entry_id,
+    parse_message_entry_id,
 };
+use crate::migration::decrypt_contact;
 
 #[test]
 fn entry_id_names_the_conversation_and_the_seq_in_hexadecimal() {

@@ -1,7 +1,7 @@
 //! Tests of a device whose MLS input is correctly signed by an attacker.
 
 use chat::{ConversationId, DeviceId, Handshake, UserId};
-use openmls::prelude::{Capabilities, ExtensionType, KeyPackage};
+use openmls::prelude::{Capabilities, CredentialType, ExtensionType, KeyPackage};
 
 use crate::crypto::CIPHER_SUITE;
 use crate::device::{LocalDevice, parse_key_package};
@@ -58,6 +58,26 @@ fn a_valid_tree_beyond_the_limits_is_refused_in_a_welcome_and_in_a_group_info() 
     let mut state = MlsGroupState::new(conversation());
     assert!(state.process_handshake(&mut anna, 1, 0, &handshake).is_err());
     assert!(state.needs_reset());
+}
+
+#[test]
+fn unusable_key_package_keeps_no_other_device_out() {
+    let other = new_device("mallory");
+    let credentials = [CredentialType::X509];
+    let unsupported = KeyPackage::builder()
+        .leaf_node_capabilities(Capabilities::new(None, None, None, None, Some(&credentials)))
+        .build(CIPHER_SUITE, other.key_store.provider(), other.signer(), other.credential())
+        .expect("built");
+    for mut packages in [vec![unsupported.key_package().clone()], vec![package_of(&other); 2]] {
+        let mut anna = new_device("anna");
+        let expected_devices = packages.len() + 1;
+        packages.push(package_of(&anna));
+        let handshake = invite(0, packages).expect("created");
+        let mut state = MlsGroupState::new(conversation());
+        state.process_handshake(&mut anna, 1, 0, &handshake).expect("valid");
+        assert_eq!(state.membership(), MembershipState::Joined);
+        assert_eq!(state.devices().len(), expected_devices);
+    }
 }
 
 #[test]

@@ -282,28 +282,21 @@ fn used_approval_code_does_not_open_the_grant_that_the_node_has_kept() {
 }
 
 #[test]
-fn no_grant_is_made_for_a_swapped_approval_key_or_a_device_of_version_0_2() {
+fn no_grant_is_made_for_a_swapped_approval_key() {
     let (mut world, [_, ben]) = direct();
     let tablet = world.add_device("ben");
     let code = world.approval_code(tablet);
     let genuine = world.published_extension(tablet);
     let node = ApprovalSecrets { code: ApprovalCode([7; ApprovalCode::BYTES]), seed: [7; 32] };
     let forged = node.publish(CrossSigning::default());
-    let old_id = hex::decode(code.id_of_version_0_2()).expect("hexadecimal");
     let cases = [
-        (
-            CrossSigning { approval_key: forged.approval_key.clone(), ..genuine.clone() },
-            IdentityError::WrongCode,
-        ),
-        (CrossSigning { approval_id: genuine.approval_id, ..forged }, IdentityError::WrongCode),
-        (
-            CrossSigning { approval_id: old_id.into(), ..CrossSigning::default() },
-            IdentityError::OutdatedDevice,
-        ),
+        CrossSigning { approval_key: forged.approval_key.clone(), ..genuine.clone() },
+        CrossSigning { approval_id: genuine.approval_id.clone(), ..forged },
+        CrossSigning { approval_id: genuine.approval_id, ..CrossSigning::default() },
     ];
-    for (content, error) in cases {
+    for content in cases {
         world.publish_extension(tablet, content.encode_to_vec());
-        assert_eq!(world.grant(ben, &code), Err(error));
+        assert_eq!(world.grant(ben, &code), Err(IdentityError::WrongCode));
         world.serve_request(ben);
         assert!(world.published_extension(ben).grants.is_empty());
     }
@@ -479,7 +472,14 @@ fn verification_of_version_0_1_pauses_and_its_devices_cannot_be_verified() {
     assert_eq!(world.safety_number(anna, "ben"), Err(IdentityError::NoIdentity));
     assert!(world.texts(ben).is_empty());
     world.change_trust(anna, |trust| trust.unverify(&user("ben"), 1));
-    world.change_trust(anna, |trust| trust.merge_entry_of_0_1(&user("ben")));
+    let key = crate::backup::BackupKey::derive(&RecoveryKey::generate());
+    let signature_keys = vec![vec![1; 32].into()];
+    let content = frames::BackedUpContact { signature_keys, ..Default::default() };
+    for id in ["v/ben", "v/dora"] {
+        let entry = crate::backup::encrypt(&key, &user("anna"), id.into(), &content);
+        assert!(world.change_trust(anna, |trust| trust.merge_encrypted(&key, &entry)));
+    }
+    assert!(world.change_trust(anna, |trust| trust.is_outdated(&user("dora"))));
     world.settle();
     assert_eq!(world.texts(ben), ["waits"]);
 }

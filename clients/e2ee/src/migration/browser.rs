@@ -1,5 +1,4 @@
-//! Imports the state stored by version 0.2 of the TypeScript SDK. The module is needed only for
-//! this migration.
+//! Imports the state stored by version 0.2 of the TypeScript SDK.
 //!
 //! That version used its own MLS library. Its MLS groups and key packages are not converted, so the
 //! device joins its groups again. The device does keep its signature key, so its contacts see no

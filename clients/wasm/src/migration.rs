@@ -1,9 +1,9 @@
 //! Calls that import the keys from a browser store that version 0.2 wrote. See
-//! [`e2ee::browser_0_2`].
+//! [`e2ee::migration::browser`].
 
 use chat::UserId;
 use e2ee::DeviceKey;
-use e2ee::browser_0_2::{self, OldConversation};
+use e2ee::migration::browser::{self, OldConversation};
 use proto::frames::BackedUpIdentity;
 use serde::Deserialize;
 use serde_bytes::ByteBuf;
@@ -77,14 +77,13 @@ impl Device {
             self.keys.change_trust(|trust| trust.merge_entry(&user, &entry));
         }
         for (user, device) in old.approved.iter().filter_map(OldDevice::convert) {
-            browser_0_2::import_approval(&mut self.keys, &user, &device);
+            browser::import_approval(&mut self.keys, &user, &device);
         }
         for (user, device) in old.warnings.iter().filter_map(OldDevice::convert) {
-            browser_0_2::import_warning(&mut self.keys, &user, device);
+            browser::import_warning(&mut self.keys, &user, device);
         }
         let Some(OldSigner { seed, public }) = old.signer else { return Ok(()) };
-        browser_0_2::import_signer(&mut self.keys, seed.into_vec(), public.into_vec())
-            .map_err(failure)
+        browser::import_signer(&mut self.keys, seed.into_vec(), public.into_vec()).map_err(failure)
     }
 
     #[wasm_bindgen(js_name = importConversation)]
@@ -97,7 +96,7 @@ impl Device {
             processed_seq: old.processed_seq as u64,
             known_keys: old.known_keys,
         };
-        browser_0_2::import_conversation(&mut self.keys, id, &old);
+        browser::import_conversation(&mut self.keys, id, &old);
         Ok(())
     }
 }
