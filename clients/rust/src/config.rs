@@ -137,7 +137,7 @@ pub struct Credentials {
     /// When the access token expires by the cluster's clock, if known.
     pub expires_at: Option<Timestamp>,
     /// The id that tells the cluster which device this is, when the token comes from an external
-    /// issuer. `None` if the token itself identifies the device.
+    /// issuer and names no device itself.
     pub installation_id: Option<InstallationId>,
 }
 

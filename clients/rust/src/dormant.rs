@@ -34,19 +34,19 @@ const SCAN_ENTRY: &str = "list-scan";
 /// The progress of the scan, which is stored with the device's keys.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 struct ListScan {
-    /// The id of the device that this progress belongs to. Version 0.2 did not record it.
-    device: Option<u64>,
+    /// The id of the device that this progress belongs to.
+    device: u64,
     /// The cursor of the next page, or `None` to start with the first page.
     after: Option<String>,
     is_finished: bool,
 }
 
 impl ListScan {
-    /// Loads this device's progress, or starts a new scan if the saved progress belongs to another
-    /// device. A new sign-in keeps the store but creates a new device, which has not joined any MLS
+    /// Loads this device's progress, or starts a new scan if the saved progress is not this
+    /// device's. A new sign-in keeps the store but creates a new device, which has not joined any MLS
     /// group yet.
     fn load(keys: &Keyring) -> ListScan {
-        let device = Some(keys.identity().device.0);
+        let device = keys.identity().device.0;
         let stored = keys.entry(SCAN_ENTRY);
         let stored: Option<ListScan> = stored.and_then(|it| proto::json::from_slice(&it).ok());
         stored

@@ -24,6 +24,7 @@ mod adoption;
 pub(crate) mod index;
 mod memory;
 pub(crate) mod merge;
+mod migration;
 mod shared;
 #[cfg(feature = "sqlite")]
 mod sqlite;

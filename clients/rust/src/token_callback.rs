@@ -21,7 +21,6 @@ pub struct TokenCallback(Arc<dyn Fn() -> BoxFuture<'static, Result<String, Strin
 /// The claims that the client needs. The cluster verifies them.
 #[derive(Deserialize)]
 struct Claims {
-    sub: Option<String>,
     /// Seconds since the Unix epoch (RFC 7519).
     exp: f64,
 }
@@ -73,8 +72,9 @@ impl Credentials {
         let list: SessionList = rest.fetch_json(&access_token, "/v1/sessions").await?;
         let current = list.sessions.iter().find(|session| session.current);
         let device = current.and_then(|session| session.device_id.parse().ok());
-        let claims = read_claims(&access_token, list.user_id.as_deref());
-        let (Some(device), Some((user, expires_at))) = (device, claims) else {
+        let user = list.user_id.and_then(|user| UserId::parse(&user).ok());
+        let expires_at = read_expiry(&access_token);
+        let (Some(user), Some(device), Some(_)) = (user, device, expires_at) else {
             return Err(RestError::Unavailable("the token has no session".to_owned()));
         };
         // Reject a token for another user or device. The cluster recognises a retried message only
@@ -84,11 +84,7 @@ impl Credentials {
             return Err(RestError::InvalidConfig(detail.to_owned()));
         }
         let refresh_token = String::new();
-        let expires_at = Some(expires_at);
-        // Keep the installation id only if the cluster derived the device from it. A cluster of
-        // version 0.2 ignores the id and reports an unrelated device. If the client kept sending
-        // the id, its device would change when that cluster is upgraded.
-        let installation_id = installation.filter(|id| id.device(&user) == device).cloned();
+        let installation_id = installation.cloned();
         Ok(Credentials { user, device, access_token, refresh_token, expires_at, installation_id })
     }
 }
@@ -99,17 +95,11 @@ impl fmt::Debug for TokenCallback {
     }
 }
 
-/// Returns the user and the expiry of a JWT.
-///
-/// If the node has reported the user, pass that as `user`. It takes precedence over the token's
-/// `sub` claim, because the node may take the user from another claim.
-fn read_claims(token: &str, user: Option<&str>) -> Option<(UserId, Timestamp)> {
+/// Returns the expiry of a JWT.
+fn read_expiry(token: &str) -> Option<Timestamp> {
     let json = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
     let claims: Claims = proto::json::from_slice(&json).ok()?;
-    Some((
-        UserId::parse(user.or(claims.sub.as_deref())?).ok()?,
-        Timestamp((claims.exp * 1000.0) as u64),
-    ))
+    Some(Timestamp((claims.exp * 1000.0) as u64))
 }
 
 /// Signs in with a token from [`Config::token_callback`].

@@ -35,12 +35,8 @@ pub enum IdentityError {
     /// No other device of the user has this code. Nothing was changed.
     #[error("none of your other devices has this approval code: check it for typing errors")]
     WrongCode,
-    /// The device with this code runs version 0.2, which cannot be approved safely. Nothing was
-    /// changed.
-    #[error("the device with this code is out of date: update it, and enter its new code")]
-    OutdatedDevice,
-    /// The contact has no approved device, for example because all are of version 0.1.
-    #[error("this user cannot be verified yet: they need an approved device with a current client")]
+    /// The contact has no approved device.
+    #[error("this user cannot be verified yet: they need an approved device")]
     NoIdentity,
     /// The contact is this device's own user.
     #[error("you cannot verify yourself: approve your other devices instead")]
@@ -70,7 +66,6 @@ impl From<e2ee::IdentityError> for IdentityError {
             e2ee::IdentityError::NotApproved => IdentityError::NotApproved,
             e2ee::IdentityError::InvalidCode => IdentityError::InvalidCode,
             e2ee::IdentityError::WrongCode => IdentityError::WrongCode,
-            e2ee::IdentityError::OutdatedDevice => IdentityError::OutdatedDevice,
             e2ee::IdentityError::NoIdentity => IdentityError::NoIdentity,
             e2ee::IdentityError::OwnUser => IdentityError::OwnUser,
             e2ee::IdentityError::NotCurrent => IdentityError::NotCurrent,

@@ -480,8 +480,8 @@ impl Core {
                 let reported = ConversationId::from_bytes(&sent.conversation).ok();
                 if let Some(conversation) = self.outbox.conversation_of(ticket).or(reported) {
                     // The node sets `contiguous` if it has no earlier messages left to deliver to
-                    // this device. There are never any before the first message of a conversation,
-                    // but older nodes do not set the flag in that case, so check for seq 1 as well.
+                    // this device. It can say so only of a conversation that it already delivers
+                    // on this connection, which excludes one that this message has just created.
                     let caught_up = stored.contiguous || stored.seq == 1 && !stored.duplicate;
                     let caught_up = caught_up && is_active && !self.confirmations_suspended();
                     let seq = Seq(stored.seq);

@@ -10,8 +10,7 @@ use api_types::key_backup::{BackupKeyId, KeyBackupEntry, KeyBackupPage, UpdateKe
 use chat::{CanonicalId, ConversationId, Seq};
 use e2ee::TrustStore;
 use e2ee::backup::{
-    self, BackupKey, CONTACT_PREFIX, IDENTITY_PREFIX, MESSAGE_PREFIX, message_entry_id,
-    parse_message_entry_id,
+    self, BackupKey, IDENTITY_PREFIX, MESSAGE_PREFIX, message_entry_id, parse_message_entry_id,
 };
 use proto::ProblemCode;
 use serde_json::json;
@@ -158,7 +157,7 @@ impl BackupSync<'_> {
     /// Merges the backup's identities into the device's. Returns the number of damaged entries.
     async fn download_identities(&self) -> Result<usize, KeyBackupError> {
         let mut damaged = 0;
-        for prefix in [IDENTITY_PREFIX, CONTACT_PREFIX] {
+        for prefix in [IDENTITY_PREFIX, e2ee::migration::CONTACT_PREFIX] {
             let mut after = Some(String::new());
             while let Some(position) = after {
                 let page = self.list(prefix, &position, BATCH_ENTRIES_MAX).await?;

@@ -224,9 +224,6 @@ impl Conversation {
             is_pinned: fields.pinned,
             is_archived: fields.archived,
             notifications: match fields.notifications {
-                // A cluster of version 0.2 has no notification levels, and reports only the `muted`
-                // flag.
-                _ if fields.muted => NotificationLevel::Muted,
                 api::NotificationLevel::All => NotificationLevel::All,
                 api::NotificationLevel::Mentions => NotificationLevel::Mentions,
                 api::NotificationLevel::None => NotificationLevel::Muted,

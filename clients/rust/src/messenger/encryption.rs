@@ -261,8 +261,7 @@ impl Encryption {
     /// Approves the user's other device that shows `code`.
     ///
     /// # Errors
-    /// The codes `invalid_approval_code`, `wrong_approval_code`, `device_outdated` and
-    /// `device_not_approved`.
+    /// The codes `invalid_approval_code`, `wrong_approval_code` and `device_not_approved`.
     pub async fn approve_device(&self, code: &str) -> Result<()> {
         let code: ApprovalCode = code.parse().map_err(IdentityError::from)?;
         self.0.shared.with_client(|client| async move { client.approve_device(&code).await }).await

@@ -211,7 +211,6 @@ impl From<IdentityError> for SynodError {
             IdentityError::NotApproved => "device_not_approved",
             IdentityError::InvalidCode => "invalid_approval_code",
             IdentityError::WrongCode => "wrong_approval_code",
-            IdentityError::OutdatedDevice => "device_outdated",
             IdentityError::NoIdentity => "no_identity",
             IdentityError::OwnUser => "not_allowed",
             IdentityError::NotCurrent => "safety_number_changed",

@@ -133,15 +133,7 @@ impl Session {
         let session = self.clone();
         blocking(move || {
             create_private_dir(&session.path(""))?;
-            // Create the database file here, with permissions that let only its owner read it. If
-            // SQLite created it, the file and its log would be readable by everyone.
             let path = session.store_path();
-            let mut options = File::options();
-            #[cfg(unix)]
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-            // Ignore the result. A failure either means that the file already exists, which is
-            // fine, or has a cause that also makes SQLite fail to open the file below.
-            let _ = options.write(true).create_new(true).open(&path);
             let store = SqliteStore::open(&path).map_err(|it| SynodError::of_file(&path, it))?;
             session.load()?;
             Ok(store)

@@ -73,7 +73,7 @@ impl RestClient {
         let path = format!("/v1/conversations/{id}/encryption");
         match self.fetch_json::<EncryptionState>(&credentials.access_token, &path).await {
             Err(error) if error.code().is_some_and(is_gone) => Err(error),
-            // The conversation is not encrypted, or the cluster does not support encryption.
+            // The conversation exists, but has no MLS group.
             Err(RestError::Refused { status: 404, .. }) => Ok(KeyResponse::NotEncrypted),
             Err(error) => Err(error),
             Ok(state) => Ok(KeyResponse::Encrypted {

@@ -17,8 +17,8 @@ use crate::{Credentials, GroupIds, RestError, conversation_ids};
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct SessionResponse {
-    user_id: Option<String>,
-    device_id: Option<String>,
+    user_id: String,
+    device_id: String,
     access_token: String,
     refresh_token: String,
     expires_at: Option<AnyValue>,
@@ -86,8 +86,7 @@ pub(super) fn parse_login(body: &[u8], user: &UserId) -> Result<Credentials, Res
     Ok(credentials)
 }
 
-/// Parses the response to a login or refresh. A refresh may omit the user and device, which are
-/// then taken from `old`.
+/// Parses the response to a login or refresh. For a refresh, `old` is the current session.
 ///
 /// A response to a refresh is rejected if it names a different user or device. The application
 /// saves the credentials, so accepting it would make the next start use this device's store and
@@ -97,16 +96,8 @@ pub(crate) fn parse_credentials(
     old: Option<&Credentials>,
 ) -> Result<Credentials, RestError> {
     let session: SessionResponse = parse(body)?;
-    let user = match (session.user_id, old) {
-        (Some(user), _) => UserId::parse(&user).map_err(invalid_response)?,
-        (None, Some(old)) => old.user.clone(),
-        (None, None) => return Err(invalid_response("missing field `userId`")),
-    };
-    let device = match (session.device_id, old) {
-        (Some(device), _) => device.parse::<DeviceId>().map_err(invalid_response)?,
-        (None, Some(old)) => old.device,
-        (None, None) => return Err(invalid_response("missing field `deviceId`")),
-    };
+    let user = UserId::parse(&session.user_id).map_err(invalid_response)?;
+    let device: DeviceId = session.device_id.parse().map_err(invalid_response)?;
     if old.is_some_and(|old| old.user != user || old.device != device) {
         return Err(RestError::SessionMismatch);
     }
@@ -157,13 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn refresh_response_inherits_user_and_device() {
+    fn refresh_response_replaces_the_tokens() {
         let body = br#"{"userId":"alice","deviceId":"00000000000000ff","accessToken":"a",
             "refreshToken":"r","expiresAt":"2024-02-29T12:34:56.007Z","more":1}"#;
         let first = parse_credentials(body, None).expect("intact");
         assert_eq!(first.device, DeviceId(255));
         assert_eq!(first.expires_at, Some(Timestamp(1_709_210_096_007)));
-        let next = br#"{"accessToken":"b","refreshToken":"s","expiresAt":1709210096007}"#;
+        let next = br#"{"userId":"alice","deviceId":"00000000000000ff","accessToken":"b",
+            "refreshToken":"s","expiresAt":1709210096007}"#;
         let next = parse_credentials(next, Some(&first)).expect("intact");
         let expected = Credentials { access_token: "b".into(), refresh_token: "s".into(), ..first };
         assert_eq!(next, expected);

@@ -10,15 +10,8 @@ use chat::{DeviceId, Seq};
 use proto::ProblemCode;
 use proto::frames::Problem;
 
-use super::{Record, StoredState};
+use super::{Record, StoredState, migration};
 use crate::Cursors;
-
-/// The name of the secret that records which device the other secrets were made for, as 16 hex
-/// digits.
-///
-/// The keyring uses it to detect that a new device has adopted the store, and then discards the
-/// previous device's keys.
-const DEVICE_SECRET: &[u8] = b"synod/device";
 
 impl StoredState {
     /// Returns the records that hand this state over from the device `previous` to a new device of
@@ -32,13 +25,7 @@ impl StoredState {
         // Reset the marks that record each message's state in the key backup, because the new
         // device may have to use another key backup.
         let mut records = vec![Record::ResumeToken(String::new()), Record::KeyBackupReset];
-        // Record that the secrets were made for `previous`, unless the store already names their
-        // device. Stores written by version 0.2 do not name it.
-        if !self.secrets.iter().any(|(name, _)| name == DEVICE_SECRET) {
-            let name = DEVICE_SECRET.to_vec();
-            let value = Some(format!("{:016x}", previous.0).into_bytes());
-            records.push(Record::Secret { conversation: None, name, value });
-        }
+        records.extend(migration::device_record(self, previous));
         for progress in &self.conversations {
             let conversation = progress.conversation;
             // Keep the read cursor, which belongs to the user. Reset the delivery cursor, because

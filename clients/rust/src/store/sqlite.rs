@@ -7,6 +7,7 @@
 //! that another process can still read the database itself; see [`snapshot`]. The lock is released
 //! when the process exits. Other libraries can have tables in the same file through [`SqliteStore::connection`].
 
+mod migration;
 mod read;
 pub(super) mod snapshot;
 mod write;
@@ -29,12 +30,6 @@ use super::{
 const APPLICATION_ID: u32 = 0x5379_6e64;
 /// Stored as `user_version`. It also covers the format of the stored MLS state.
 const SCHEMA_VERSION: u32 = 6;
-/// The schema version that client version 0.2 wrote.
-///
-/// That schema has the same tables as the current one, and the current keyring can read its
-/// secrets. But client 0.2 cannot read the secrets that the current keyring writes. Opening such a
-/// store therefore raises its schema version, so that client 0.2 refuses to open it afterwards.
-const PREVIOUS_SCHEMA_VERSION: u32 = 5;
 /// Messages written between checks of the size limit. Each check scans an index.
 const MESSAGES_PER_EVICTION_CHECK: u64 = 1000;
 /// How long a reading process and the writer may wait for each other. They only block each other
@@ -55,7 +50,7 @@ pub struct SqliteStore {
 }
 
 impl SqliteStore {
-    /// Opens the store at `path`, creating it if needed.
+    /// Opens the store at `path`, creating it if needed. Only its owner can read a new store.
     ///
     /// # Errors
     /// - [`StoreError::InUse`] if another process has it open.
@@ -63,6 +58,7 @@ impl SqliteStore {
     ///   the file, which is left unchanged.
     /// - [`StoreError::Failed`] on an I/O error.
     pub fn open(path: &Path) -> Result<SqliteStore, StoreError> {
+        create_private_file(path);
         let writer_lock = lock_writer(path)?;
         let connection = Connection::open(path).map_err(store_error)?;
         connection.busy_timeout(BUSY_TIMEOUT).map_err(store_error)?;
@@ -80,7 +76,7 @@ impl SqliteStore {
         let version: u32 = connection
             .query_row("PRAGMA user_version", [], |row| row.get(0))
             .map_err(store_error)?;
-        if ![0, PREVIOUS_SCHEMA_VERSION, SCHEMA_VERSION].contains(&version) {
+        if version != 0 && !migration::is_supported(version) {
             return Err(StoreError::UnsupportedVersion {
                 found: version,
                 supported: SCHEMA_VERSION,
@@ -184,8 +180,7 @@ impl SqliteStore {
         transaction.commit().map_err(store_error)
     }
 
-    /// Creates the schema of a new file, whose `version` is 0, or adds the tables that an older one
-    /// lacks.
+    /// Creates the schema of a new file, whose `version` is 0, and brings any file up to date.
     fn initialize(&mut self, version: u32, path: &Path) -> Result<(), StoreError> {
         self.set_commit_mode(CommitMode::Durable)?;
         let behavior = TransactionBehavior::Immediate;
@@ -197,10 +192,7 @@ impl SqliteStore {
                 .pragma_update(None, "application_id", APPLICATION_ID)
                 .map_err(store_error)?;
         }
-        transaction.execute_batch(include_str!("sqlite/early_changes.sql")).map_err(store_error)?;
-        transaction.execute_batch(include_str!("sqlite/skipped.sql")).map_err(store_error)?;
-        transaction.execute_batch(include_str!("sqlite/values.sql")).map_err(store_error)?;
-        transaction.pragma_update(None, "user_version", SCHEMA_VERSION).map_err(store_error)?;
+        migration::upgrade(&transaction).map_err(store_error)?;
         transaction.commit().map_err(store_error)?;
         // A new file is durable only after its directory has been fsynced.
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
@@ -353,6 +345,17 @@ impl Store for SqliteStore {
     fn refusals(&mut self) -> Result<Vec<RefusedMessage>, StoreError> {
         read::refusals(&self.connection)
     }
+}
+
+/// Creates the database file, unless it exists. If SQLite created it, the file and its log would be
+/// readable by everyone.
+fn create_private_file(path: &Path) {
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    // Ignore the result. A failure either means that the file already exists, which is fine, or has
+    // a cause that also makes SQLite fail to open the file.
+    let _ = options.write(true).create_new(true).open(path);
 }
 
 /// Takes the lock that lets only one client write to the store at `path`.
