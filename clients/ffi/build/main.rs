@@ -47,6 +47,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     for entry in std::fs::read_dir(client.join("messenger"))? {
         files.push(entry?.path());
     }
+    // That file's methods exist in Rust only.
+    files.retain(|file| !file.ends_with("command_line.rs"));
     files.sort();
     let mut api = TokenStream::new();
     for file in files {

@@ -5,12 +5,12 @@ mod encrypted;
 
 use api_types::changes::{AppliedChange, EditMessageRequest, SetReactionRequest};
 use api_types::scalars::ChangeId;
-use chat::{CanonicalId, MessageId, MessageOp};
+use chat::{CanonicalId, MessageId, MessageOp, Timestamp};
 use serde_json::json;
 use transport::http::Method;
 
 use crate::rest::encode_segment;
-use crate::{Client, RestError, new_message_id};
+use crate::{Client, RestError, entropy, new_message_id};
 
 impl Client {
     /// Replaces the text of one of this user's messages.
@@ -46,7 +46,8 @@ impl Client {
     }
 
     /// Applies `op` to a message. The request is retried on one node after another, and takes
-    /// effect only once for each `change_id` of this device.
+    /// effect only once for each `change_id` of this device. For a pin, the returned change number
+    /// is 0 and the time is this device's.
     ///
     /// In an encrypted conversation, an edit or reaction is instead sent as a message with the id
     /// `change_id`, and the returned change number is 0. That message goes through the outbox, so
@@ -89,14 +90,17 @@ impl Client {
     ) -> Result<AppliedChange, RestError> {
         let query = format!("?changeId={}", encode_segment(change_id.as_str()));
         let pin = format!("/pin{query}");
+        // The cluster answers a pin without a body.
+        let pinned = matches!(op, MessageOp::Pin(_))
+            .then(|| unnumbered_change(message, change_id, Timestamp(entropy::unix_time_ms())));
         let change_id = Some(ChangeId(change_id.to_string()));
         let (method, suffix, body) = match op {
             MessageOp::Edit(edit) => {
                 (Method::PATCH, "", Some(json!(EditMessageRequest::new(edit, change_id))))
             }
             MessageOp::Delete => (Method::DELETE, query.as_str(), None),
-            MessageOp::Pin(pinned) => {
-                (if pinned { Method::PUT } else { Method::DELETE }, pin.as_str(), None)
+            MessageOp::Pin(is_pinned) => {
+                (if is_pinned { Method::PUT } else { Method::DELETE }, pin.as_str(), None)
             }
             MessageOp::React(reaction) => {
                 (Method::PUT, "/reaction", Some(json!(SetReactionRequest { reaction, change_id })))
@@ -108,7 +112,20 @@ impl Client {
         let response = self.with_token(|rest, token| async move {
             rest.request_json(method.clone(), path, Some(&token), body.clone()).await
         });
-        proto::json::from_value(response.await?)
-            .map_err(|error| RestError::InvalidResponse(error.to_string()))
+        let response = response.await?;
+        let applied = pinned.map_or_else(|| proto::json::from_value(response), Ok);
+        applied.map_err(|error| RestError::InvalidResponse(error.to_string()))
+    }
+}
+
+/// Describes a change for which the cluster has reported no change number.
+fn unnumbered_change(message: CanonicalId, change_id: &MessageId, at: Timestamp) -> AppliedChange {
+    AppliedChange {
+        change_id: ChangeId(change_id.to_string()),
+        conversation_id: message.conversation.into(),
+        sequence: message.seq.0,
+        canonical_id: message.into(),
+        change: 0,
+        timestamp: at.into(),
     }
 }

@@ -55,6 +55,7 @@
 //! Ids are strings and times are Unix milliseconds, so that other languages can use the same types.
 
 mod account;
+mod command_line;
 mod consumer;
 mod conversation;
 mod conversations;

@@ -199,8 +199,7 @@ impl RestClient {
             members: Some(user_ids(members)),
             history: full_history.then_some(HistoryVisibility::All),
         };
-        let response_body = self.execute(post("/v1/groups", Some(access), body, false)).await?;
-        response::parse_group(&response_body)
+        self.post_group(access, &body).await
     }
 
     pub(crate) async fn create_channel(
@@ -219,6 +218,16 @@ impl RestClient {
             members: None,
             history: None,
         };
+        self.post_group(access, &body).await
+    }
+
+    /// Creates a group or a channel. The request is not retried, because a retry could create a
+    /// second one.
+    pub(crate) async fn post_group(
+        &self,
+        access: &str,
+        body: &CreateGroupRequest,
+    ) -> Result<crate::GroupIds, RestError> {
         let response_body = self.execute(post("/v1/groups", Some(access), body, false)).await?;
         response::parse_group(&response_body)
     }

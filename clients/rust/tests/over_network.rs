@@ -11,6 +11,8 @@ use bytes::Bytes;
 use chat::{DeviceId, UserId};
 use proto::frame::{ClientFrame, ServerFrame, decode_client_frame, encode_server_frame};
 use proto::frames;
+use synod_client::messenger::{Messenger, Peer};
+use synod_client::store::{SqliteStore, Store as _};
 use synod_client::{
     Client, ClientEvent, Config, Credentials, Recipient, RestError, SendError, Transport,
 };
@@ -23,6 +25,9 @@ use transport::{BrowserIdentity, FramedConnection, ServerIdentity};
 
 /// Upper bound on any wait.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The access token of a device for which three messages are waiting.
+const HAS_BACKLOG: &str = "has backlog";
 
 /// Message ids in the order in which the cluster stored them.
 type StoredIds = Arc<Mutex<Vec<String>>>;
@@ -84,8 +89,10 @@ async fn start_redirecting_node(
 
 async fn serve(mut connection: FramedConnection, stored: StoredIds, redirect: Option<String>) {
     while let Ok(Some(frame)) = connection.reader.next().await {
+        let mut backlog = None;
         let response = match decode_client_frame(frame).expect("a frame") {
-            ClientFrame::Hello(hello) if hello.token == "good" => {
+            ClientFrame::Hello(hello) if ["good", HAS_BACKLOG].contains(&hello.token.as_str()) => {
+                backlog = (hello.token == HAS_BACKLOG).then(three_messages_of_bob);
                 ServerFrame::Welcome(frames::Welcome { node: 1, ..Default::default() })
             }
             ClientFrame::Hello(_) => {
@@ -94,9 +101,11 @@ async fn serve(mut connection: FramedConnection, stored: StoredIds, redirect: Op
             }
             ClientFrame::Send(send) => ServerFrame::Sent(store_message(&stored, send)),
             ClientFrame::Ping(ping) => ServerFrame::Pong(frames::Pong { tag: ping.tag }),
+            ClientFrame::Confirm(_) | ClientFrame::WatchPresence(_) => continue,
             other => panic!("not in this test: {other:?}"),
         };
         let mut frames = VecDeque::from([encode_server_frame(response)]);
+        frames.extend(backlog.map(encode_server_frame));
         if let Some(redirect) = &redirect {
             let addresses = vec![redirect.clone()];
             let go_away = frames::GoAway { addresses, ..Default::default() };
@@ -106,6 +115,41 @@ async fn serve(mut connection: FramedConnection, stored: StoredIds, redirect: Op
             return;
         }
     }
+}
+
+fn three_messages_of_bob() -> ServerFrame {
+    let conversation = bob().conversation(&alice("").user);
+    let message = |seq: u64| frames::Message {
+        conversation: Bytes::copy_from_slice(conversation.as_bytes()),
+        seq,
+        sender: "bob".to_owned(),
+        receiver: "alice".to_owned(),
+        message_id: seq.to_string(),
+        body: Some(frames::MessageBody::default()),
+        ..Default::default()
+    };
+    let messages = (1..=3).map(message).collect();
+    ServerFrame::Deliver(frames::Deliver { messages, catching_up: false })
+}
+
+#[tokio::test]
+async fn messenger_confirms_only_what_its_program_has_finished_reading() {
+    let (ca, _) = CertificateAuthority::create("test").expect("created");
+    let node = start_node(&ca, &StoredIds::default()).await;
+    let config = Config::new(vec![node.handle.address()], ca.certificate_pem().as_bytes().to_vec());
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let open = || SqliteStore::open(&dir.path().join("alice.db")).expect("not in use");
+    let started = Messenger::with_store(config, alice(HAS_BACKLOG), open(), |_| ()).await;
+    let (messenger, mut inbox) = started.expect("usable");
+    let read = async {
+        while !matches!(inbox.next().await, Some(ClientEvent::Message(it)) if it.seq == 2) {}
+        drop(inbox);
+        while messenger.messages().newest(&Peer::user("bob")).await.expect("running").len() < 3 {}
+        messenger.stop().await;
+    };
+    timeout(TEST_TIMEOUT, read).await.expect("in time");
+    let progress = open().progress(bob().conversation(&alice("").user)).expect("readable");
+    assert_eq!(progress.local.delivered.0, 1);
 }
 
 fn store_message(stored: &StoredIds, send: frames::Send) -> frames::Sent {

@@ -5,7 +5,6 @@
 //! refuses any that the other members would ignore.
 
 use api_types::changes::AppliedChange;
-use api_types::scalars::ChangeId;
 use chat::limits::REACTION_BYTES_MAX;
 use chat::{CanonicalId, ConversationId, MessageId, MessageOp, Seq, Timestamp};
 use e2ee::status as encryption_status;
@@ -75,14 +74,7 @@ impl Client {
         op: RelationOp,
         change_id: &MessageId,
     ) -> Result<AppliedChange, RestError> {
-        let applied = |at: Timestamp| AppliedChange {
-            change_id: ChangeId(change_id.to_string()),
-            conversation_id: id.conversation.into(),
-            sequence: id.seq.0,
-            canonical_id: id.into(),
-            change: 0,
-            timestamp: at.into(),
-        };
+        let applied = |at| super::unnumbered_change(id, change_id, at);
         if let Some(at) = self.earlier_attempt(id, change_id).await? {
             return Ok(applied(at));
         }

@@ -9,7 +9,7 @@ use proto::time::parse_rfc3339;
 use serde_json::json;
 use transport::http::Method;
 
-use super::shared::{delete_request, json_request};
+use super::shared::{delete_request, exchange, json_request};
 use super::users::avatar_request;
 use super::{Messenger, Result, SynodError};
 use crate::rest::RestRequest;
@@ -174,7 +174,7 @@ impl Account {
 
     /// Ends this device's session, stops the client, and deletes its messages, its keys and
     /// whatever is still queued. Call `KeyBackup::would_lose_history` first, to check whether
-    /// history would be lost.
+    /// history would be lost. A messenger without a directory deletes nothing.
     ///
     /// If the cluster cannot be reached, nothing is deleted, because the session would remain open
     /// and push notifications would keep arriving.
@@ -194,27 +194,28 @@ impl Account {
     }
 
     async fn end_session(&self, request: RestRequest<'static>) -> Result<()> {
-        let (messenger, session) = (self.0.clone(), self.0.own_session()?.clone());
+        let messenger = self.0.clone();
         let end = |shared: std::sync::Arc<super::Shared>| async move {
             shared.activity.lock().is_signing_out = true;
             let is_sign_out = request.body.is_none();
-            match shared.send_request(request).await {
+            // The session may have ended already, possibly through an earlier attempt to sign out.
+            // Treat that as success.
+            let send = |client| async move {
+                match exchange(&client, &request).await {
+                    Err(error) if is_sign_out && error.ends_session() => Ok(()),
+                    response => response.map(drop),
+                }
+            };
+            match shared.with_online_client(send).await {
                 Ok(()) => {}
-                // These errors mean that the session has already ended, possibly through an earlier
-                // attempt to sign out. Treat that as success.
-                Err(error)
-                    if is_sign_out
-                        && (matches!(error, SynodError::SignedOut { .. })
-                            || matches!(
-                                error.code(),
-                                Some("unauthenticated" | "session_ended")
-                            )) => {}
+                Err(SynodError::SignedOut { .. }) if is_sign_out => {}
                 Err(error) => {
                     shared.activity.lock().is_signing_out = false;
                     return Err(error);
                 }
             }
             messenger.stop().await;
+            let Some(session) = &shared.session else { return Ok(()) };
             session.erase().await
         };
         self.0.shared.detach(end).await

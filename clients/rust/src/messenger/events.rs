@@ -2,7 +2,8 @@
 //! conversation lists) of what changed, and emits events for the application.
 //!
 //! The task that reads the inbox never waits for a view or for the application, so nothing that an
-//! application does can hold up the connection.
+//! application does can hold up the connection. The exception is a program that asks for every item,
+//! through [`Messenger::with_store`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use chat::ConversationId;
 use proto::frames::{self, change_kind::Kind};
 use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -213,10 +215,16 @@ pub(super) async fn forward_commits(
 }
 
 /// Reads the inbox until it closes. If the client has stopped without being asked to, returns the
-/// connection state that gives the reason.
-pub(super) async fn receive(shared: &Shared, mut inbox: Inbox) -> Option<ConnectionState> {
+/// connection state that gives the reason. Until `cancel`, each item is also passed on to `program`.
+pub(super) async fn receive(
+    shared: &Shared,
+    mut inbox: Inbox,
+    program: Option<mpsc::Sender<ClientEvent>>,
+    cancel: &CancellationToken,
+) -> Option<ConnectionState> {
     let mut failure = None;
     while let Some(event) = inbox.next().await {
+        let copy = program.as_ref().map(|program| (program, event.clone()));
         match event {
             ClientEvent::SessionEnded { .. } if shared.activity.lock().is_signing_out => {}
             ClientEvent::SessionEnded { reason } => {
@@ -230,6 +238,10 @@ pub(super) async fn receive(shared: &Shared, mut inbox: Inbox) -> Option<Connect
                 on_change(shared, &change);
             }
             other => on_other_event(shared, other),
+        }
+        if let Some((program, event)) = copy {
+            // An item that the program does not take stays unconfirmed, and is delivered again later.
+            let _ = cancel.run_until_cancelled(program.send(event)).await;
         }
     }
     failure

@@ -11,7 +11,7 @@ use super::peer::{parse_custom, parse_group, parse_user, parse_users};
 use super::shared::{delete_request, flag_request, json_request};
 use super::users::{avatar_request, load_avatar};
 use super::{ConversationKind, Messenger, Peer, Result, SynodError, list};
-use crate::rest::{RestRequest, encode_segment, parse};
+use crate::rest::{RestRequest, encode_segment};
 
 /// Creates and manages groups and channels. A `group_id` is the id of the group's
 /// [`Peer`]. These calls need the network.
@@ -138,14 +138,15 @@ impl Groups {
             history: group.shows_earlier_messages.then_some(api::HistoryVisibility::All),
             custom: parse_custom(group.custom.as_deref())?.as_ref().map(Into::into),
         };
-        // This request must not be retried, because a retry could create a second group.
-        let request = RestRequest {
-            idempotent: false,
-            ..json_request(Method::POST, "/v1/groups", &json!(body))
+        let body = &body;
+        let create = |client: crate::Client| async move {
+            client
+                .with_token(|rest, token| async move { rest.post_group(&token, body).await })
+                .await
         };
-        let created: api::GroupIds = parse(&self.0.shared.fetch_bytes(request).await?)?;
-        self.refetch(&created.group_id).await?;
-        Ok(Peer::group(created.group_id.0))
+        let created = self.0.shared.with_online_client(create).await?;
+        self.refetch(created.group.as_str()).await?;
+        Ok(Peer::group(created.group.as_str()))
     }
 
     /// Returns a group's name, members and settings.
@@ -218,8 +219,10 @@ impl Groups {
     /// Returns a page of members, starting after the user `after`. In a channel, only an owner or
     /// admin may do this.
     pub async fn members(&self, group_id: &str, after: Option<String>) -> Result<MemberPage> {
-        let page: api::MemberPage =
-            self.0.shared.fetch_json(&page_path(group_id, "members", after)?).await?;
+        let id = parse_group(group_id)?;
+        let fetch =
+            |client: crate::Client| async move { client.members(&id, after.as_deref(), 100).await };
+        let page = self.0.shared.with_online_client(fetch).await?;
         Ok(MemberPage {
             members: page.members.into_iter().map(Member::from).collect(),
             next: page.next,
@@ -245,7 +248,7 @@ impl Groups {
     /// Returns a page of the banned users, starting after the user `after`.
     pub async fn bans(&self, group_id: &str, after: Option<String>) -> Result<BanPage> {
         let page: api_types::moderation::BanPage =
-            self.0.shared.fetch_json(&page_path(group_id, "bans", after)?).await?;
+            self.0.shared.fetch_json(&bans_path(group_id, after)?).await?;
         Ok(BanPage {
             user_ids: page.bans.into_iter().map(|ban| ban.user_id.0).collect(),
             next: page.next,
@@ -348,9 +351,9 @@ fn user_path(group_id: &str, list: &str, user_id: &str) -> Result<String> {
     Ok(format!("{}/{list}/{user}", group_path(group_id)?))
 }
 
-fn page_path(group_id: &str, list: &str, after: Option<String>) -> Result<String> {
+fn bans_path(group_id: &str, after: Option<String>) -> Result<String> {
     let after = after.map(|after| format!("&after={}", encode_segment(&after))).unwrap_or_default();
-    Ok(format!("{}/{list}?limit=100{after}", group_path(group_id)?))
+    Ok(format!("{}/bans?limit=100{after}", group_path(group_id)?))
 }
 
 fn invitation_path(token: &str) -> Result<String> {

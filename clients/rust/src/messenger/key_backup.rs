@@ -1,7 +1,7 @@
 //! The backup of the user's decrypted messages and of their identity.
 
 use super::{Messenger, Result};
-use crate::{KeyBackupError, KeyBackupState, RecoveryKey};
+use crate::KeyBackupState;
 
 /// The key backup. A new device cannot decrypt what was sent before it joined, so devices upload what
 /// they have decrypted, under a *recovery key* that only the user has.
@@ -99,13 +99,7 @@ impl KeyBackup {
     /// # Errors
     /// The codes `invalid_recovery_key`, `wrong_recovery_key` and `not_found`.
     pub async fn restore(&self, recovery_key: &str) -> Result<u64> {
-        let key: RecoveryKey = recovery_key.parse().map_err(KeyBackupError::from)?;
-        let report = self
-            .0
-            .shared
-            .with_online_client(|client| async move { client.restore_key_backup(&key).await })
-            .await?;
-        Ok(report.restored as u64)
+        Ok(self.restore_with_report(recovery_key).await?.restored as u64)
     }
 
     /// Deletes the backup.
@@ -116,10 +110,10 @@ impl KeyBackup {
             .await
     }
 
-    /// Returns whether signing out now would delete the last copy of some decrypted messages.
+    /// Uploads what the backup lacks, and then returns whether signing out now would delete the last
+    /// copy of some decrypted messages.
     pub async fn would_lose_history(&self) -> Result<bool> {
-        let risk =
-            self.0.shared.with_client(|client| async move { client.sign_out_risk().await }).await?;
-        Ok(risk.is_last_device && risk.not_backed_up > 0)
+        let risk = self.0.account().sign_out_risk().await?;
+        Ok(risk.is_last_device && risk.loses_history())
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -17,7 +18,7 @@ use super::{Messenger, MessengerOptions, Result, SynodError, events, list, queue
 use crate::connector::NetworkConnector;
 use crate::store::SqliteStore;
 use crate::task::Command;
-use crate::{Client, Credentials, Inbox, TokenCallback};
+use crate::{Client, ClientEvent, Credentials, Inbox, TokenCallback};
 
 /// The minimum time between two calls of the application's token function that ask for a new
 /// session because the last one has ended.
@@ -156,16 +157,25 @@ impl Messenger {
         Ok(rest.register(&user, password).await?)
     }
 
-    /// Wraps a [`Client`] that was started with a store, for a program that manages the session and
-    /// the store itself, as the terminal client does. Such a messenger has no directory, so it
+    /// Wraps a [`Client`] that was started with a store, for example one with a custom
+    /// [`Connector`](crate::Connector). Such a messenger has no directory, so it
     /// cannot send files, and it cannot be suspended.
     ///
     /// # Errors
     /// [`SynodError::Stopped`] if the client has stopped or has no store.
     pub async fn attach(client: Client, inbox: Inbox) -> Result<Messenger> {
+        Messenger::wrap(client, inbox, None).await
+    }
+
+    /// Starts a messenger without a directory. It passes each item of `inbox` on to `program`.
+    pub(super) async fn wrap(
+        client: Client,
+        inbox: Inbox,
+        program: Option<mpsc::Sender<ClientEvent>>,
+    ) -> Result<Messenger> {
         let shared = Shared::new(client.user().clone(), None);
         let messenger = Messenger::new(shared.clone());
-        begin_run(&shared, client, inbox, shared.stopped.child_token()).await?;
+        begin_run(&shared, client, inbox, program, shared.stopped.child_token()).await?;
         Ok(messenger)
     }
 
@@ -277,7 +287,7 @@ impl Messenger {
     }
 
     pub(super) fn own_session(&self) -> Result<&Arc<Session>> {
-        let detail = "was made with `attach`, and has no directory of its own";
+        let detail = "has no directory of its own";
         self.shared.session.as_ref().ok_or_else(|| SynodError::invalid("the messenger", detail))
     }
 }
@@ -371,7 +381,7 @@ async fn start(
     })
     .await?;
     client.command(Command::SetBackground(session.is_in_background())).await?;
-    begin_run(shared, client, inbox, cancel).await
+    begin_run(shared, client, inbox, None, cancel).await
 }
 
 /// Loads this module's state from the store, and starts the background tasks of a run. A run lasts
@@ -380,6 +390,7 @@ async fn begin_run(
     shared: &Arc<Shared>,
     client: Client,
     inbox: Inbox,
+    program: Option<mpsc::Sender<ClientEvent>>,
     cancel: CancellationToken,
 ) -> Result<()> {
     let commits = client.commits.subscribe();
@@ -404,10 +415,11 @@ async fn begin_run(
         });
     }
     let shared = shared.clone();
+    let cancel = run.cancel.clone();
     // This task is not cancelled when the run ends. It reads the inbox until the inbox closes,
     // which signals that the store has been closed.
     run.tasks.spawn(async move {
-        if let Some(state) = events::receive(&shared, inbox).await {
+        if let Some(state) = events::receive(&shared, inbox, program, &cancel).await {
             tokio::spawn(on_run_failed(shared, state));
         }
     });

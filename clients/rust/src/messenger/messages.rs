@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_types::changes::EditMessageRequest;
 use chat::limits::{REACTION_BYTES_MAX, TEXT_BYTES_MAX};
-use chat::{MessageEdit, MetadataEdit};
+use chat::{MessageEdit, MessageOp, MetadataEdit};
 use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -24,7 +23,7 @@ use super::{
 use crate::rest::{encode_segment, parse};
 use crate::store::Record;
 use crate::task::Command;
-use crate::{OutgoingMessage, SendFuture};
+use crate::{OutgoingMessage, SendFuture, SendReceipt};
 
 /// How often the typing notification is repeated while the user keeps typing. Other clients drop it
 /// after 6 s.
@@ -276,16 +275,11 @@ impl Messages {
         )
         .await?;
         let edit = MessageEdit { text: update.text, metadata, stores_unchanged: false };
-        let change_id = api_types::scalars::ChangeId(crate::new_message_id().to_string());
-        let body = json!(EditMessageRequest::new(edit, Some(change_id)));
-        self.0
-            .shared
-            .send_request(json_request(
-                Method::PATCH,
-                format!("/v1/messages/{}", address.message(seq)?),
-                &body,
-            ))
-            .await
+        let id = address.message(seq)?;
+        let change = |client: crate::Client| async move {
+            client.change_message(id, MessageOp::Edit(edit), &crate::new_message_id()).await
+        };
+        self.0.shared.with_online_client(change).await.map(drop)
     }
 
     /// Removes another user's reaction. This works only in an unencrypted group, and only for an
@@ -492,10 +486,10 @@ pub(super) enum Origin {
 }
 
 /// Resolves when a queued message is in the outbox.
-type InOutbox = oneshot::Receiver<Result<SendFuture>>;
+pub(super) type InOutbox = oneshot::Receiver<Result<SendFuture>>;
 
 /// Queues a message, and returns its id.
-async fn enqueue(
+pub(super) async fn enqueue(
     shared: &Arc<Shared>,
     address: Address,
     mut message: NewMessage,
@@ -573,6 +567,16 @@ async fn copy_files(shared: &Arc<Shared>, files: Vec<NewFile>) -> Result<NewCopi
     .await
 }
 
+/// Waits until the cluster has stored a queued message.
+pub(super) async fn acknowledgement(in_outbox: InOutbox) -> Result<SendReceipt> {
+    let sending = in_outbox.await.unwrap_or(Err(SynodError::Pending))?;
+    sending.await.map_err(|error| match error {
+        // The client stopped without an answer, but the message is in its store.
+        crate::SendError::Unknown => SynodError::Pending,
+        error => error.into(),
+    })
+}
+
 /// Queues a message, and waits until the cluster has stored it.
 pub(super) async fn send(
     shared: &Arc<Shared>,
@@ -581,12 +585,7 @@ pub(super) async fn send(
     origin: Origin,
 ) -> Result<Message> {
     let (_, in_outbox) = Box::pin(enqueue(shared, address.clone(), message, origin)).await?;
-    let sending = in_outbox.await.unwrap_or(Err(SynodError::Pending))?;
-    let receipt = sending.await.map_err(|error| match error {
-        // The client stopped without an answer, but the message is in its store.
-        crate::SendError::Unknown => SynodError::Pending,
-        error => error.into(),
-    })?;
+    let receipt = acknowledgement(in_outbox).await?;
     let client = shared.client().map_err(|_| SynodError::Pending)?;
     let stored = history::load_each(shared, &client, &address, vec![receipt.seq.0]).await;
     stored.ok().and_then(|mut stored| stored.pop()).ok_or(SynodError::Pending)

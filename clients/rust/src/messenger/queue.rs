@@ -477,7 +477,7 @@ impl Worker<'_> {
             (Work::Send(_), Ok(())) => None,
             (Work::Send(_), Err(error)) => self.fail_message(number, error),
             (_, result) => {
-                self.shared.queue.lock().jobs.remove(&number);
+                // Report a refusal first, so that whoever sees the queue empty has the event too.
                 if let Err(error) = result {
                     let Failure { code, detail } = Failure::from(&error);
                     self.shared.emit(Event::ChangeRefused {
@@ -486,6 +486,7 @@ impl Worker<'_> {
                         detail,
                     });
                 }
+                self.shared.queue.lock().jobs.remove(&number);
                 Some(values::delete(key(number)))
             }
         };
@@ -613,15 +614,14 @@ impl Worker<'_> {
             MessageChange::Edit(text) => MessageOp::edit(text),
             MessageChange::Delete => MessageOp::Delete,
             MessageChange::React(text) => MessageOp::React(text),
-            MessageChange::Pin(is_pinned) => {
-                let path = format!("/v1/messages/{}/pin?changeId={id}", address.message(seq)?);
-                return self.request_and_refetch(address, flag_request(path, is_pinned)).await;
-            }
+            MessageChange::Pin(is_pinned) => MessageOp::Pin(is_pinned),
         };
         self.shared.wait_until_online().await;
         let _permit = self.requests.acquire().await;
         let applied = self.client.change_message(address.message(seq)?, op, &id).await?;
-        if applied.change > 0 {
+        if matches!(change, MessageChange::Pin(_)) {
+            self.refetch(address).await;
+        } else if applied.change > 0 {
             // While this job is queued, the timeline displays the message with the change applied
             // locally. Once the job ends, it displays the stored message instead. Fetch the changed
             // message into the store now, so that the change stays visible. If that fails, the node
@@ -654,24 +654,20 @@ impl Worker<'_> {
             }
             Mark::Cleared(up_to) => delete_request(path(&format!("history?upTo={up_to}"))),
         };
-        self.request_and_refetch(address, request).await
-    }
-
-    /// Sends a request that changes a conversation's list entry, and fetches the entry again.
-    ///
-    /// The job stays queued until the new entry has arrived. Otherwise the list would briefly show
-    /// the old state.
-    async fn request_and_refetch(
-        &self,
-        address: &Address,
-        request: crate::rest::RestRequest<'_>,
-    ) -> Result<()> {
         self.shared.wait_until_online().await;
         let _permit = self.requests.acquire().await;
         exchange(self.client, &request).await?;
+        self.refetch(address).await;
+        Ok(())
+    }
+
+    /// Fetches a conversation's list entry again, after a job has changed it.
+    ///
+    /// The job stays queued until the new entry has arrived. Otherwise the list would briefly show
+    /// the old state.
+    async fn refetch(&self, address: &Address) {
         if list::fetch_entry(self.shared, self.client, address.id).await.is_err() {
             self.shared.refetch_entry_if_known(address.id);
         }
-        Ok(())
     }
 }
