@@ -1,10 +1,12 @@
-//! The commands that chat as a user, on top of `synod_client::Client`.
+//! The commands that chat as a user. `login` saves a device's session, which the others use.
 //!
-//! `login` saves a device's session, and `session` connects with it for the other commands. `chat`
-//! is the interactive client; `send`, `history`, `search` and `tail` suit scripts.
+//! `chat` is the terminal client. It and `logout` open the device's store and keys, and work through
+//! a `Messenger` (see `device`). `send`, `history`, `search` and `tail` suit scripts. They must run
+//! beside `chat`, which locks the store, so each has only a connection (see `session`).
 
 pub(crate) mod args;
 pub(crate) mod chat;
+mod device;
 mod encryption;
 pub(crate) mod history;
 pub(crate) mod input;

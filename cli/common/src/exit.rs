@@ -166,12 +166,12 @@ pub fn request_failure(error: &RequestError) -> Failure {
 
 /// Returns the failure to report when the client has stopped by itself, which it does only when its
 /// session has ended.
-fn session_ended() -> Failure {
+pub fn session_ended() -> Failure {
     Failure::new(Exit::NotAllowed, "the session has ended; sign in again with `synod login`")
 }
 
 /// Maps a problem code to an exit code.
-fn exit_for_problem_code(code: &str) -> Exit {
+pub fn exit_for_problem_code(code: &str) -> Exit {
     match proto::ProblemCode::from_code(code) {
         Some(code) => exit_for_status(code.status()),
         None => Exit::Rejected,

@@ -4,20 +4,24 @@
 
 use std::time::Duration;
 
-use common::exit::{Exit, Failure, call_failure, request_failure};
+use common::exit::{Exit, Failure};
 use common::style::sanitize;
 use proto::frames::Message;
-use synod_client::messenger::{MessageEncryption, UserDevice};
-use synod_client::{Client, EncryptError, KeyBackupError, Recipient, SendError};
+use synod_client::SendError;
+use synod_client::messenger::{MessageEncryption, Messenger, Peer, SynodError, UserDevice};
 
-/// How long to wait for each step of enabling encryption. If the key change takes longer, it
-/// continues in the background.
+use crate::user::device::messenger_failure;
+
+/// How long to wait for encryption to be enabled. If it takes longer, it continues in the
+/// background.
 const ENCRYPT_TIMEOUT: Duration = Duration::from_secs(3);
 const ENABLED_NOTICE: &str =
     "encryption is on permanently: only the members of this conversation can read new messages";
 /// The error when no other member has a device with keys.
-const NO_RECIPIENT_KEYS: &str = "no other member has a device that supports encryption: ask them to run `synod chat` once \
+pub(crate) const NO_RECIPIENT_KEYS: &str = "no other member has a device that supports encryption: ask them to run `synod chat` once \
      or to sign in with a browser";
+const PENDING_NOTICE: &str =
+    "encryption is not on yet. New messages are queued until then; /encrypt cancel gives up";
 const CANCELLED_NOTICE: &str = "encryption is off: new messages are sent unencrypted";
 /// The prefix shown before a message from a device that its user has not approved.
 const UNAPPROVED_MARK: &str = "[UNAPPROVED DEVICE] ";
@@ -35,19 +39,6 @@ pub(crate) fn new_devices_text(devices: &[impl Clone + Into<UserDevice>]) -> Str
     let name = |new: UserDevice| format!("{} ({})", new.user_id, new.device_id);
     let names: Vec<String> = devices.iter().cloned().map(Into::into).map(name).collect();
     format!("new device of {}: it can read messages from here on", names.join(", "))
-}
-
-pub(crate) fn backup_failure(error: KeyBackupError) -> Failure {
-    match &error {
-        KeyBackupError::Rest(error) => call_failure(error),
-        KeyBackupError::Request(error) => request_failure(error),
-        KeyBackupError::InvalidKey => Failure::usage(error),
-        KeyBackupError::NotFound => Failure::new(Exit::NotFound, error),
-        KeyBackupError::WrongKey => Failure::new(Exit::NotAllowed, error),
-        KeyBackupError::NoKeys | KeyBackupError::AlreadyExists | KeyBackupError::Replaced => {
-            Failure::new(Exit::Rejected, error)
-        }
-    }
 }
 
 /// Returns the warning prefix for a message from an unapproved device, or an empty string if
@@ -102,41 +93,23 @@ pub(crate) fn text_or_placeholder(
 }
 
 /// Enables encryption for a conversation and returns the notice to show.
-pub(crate) async fn enable(client: &Client, to: &Recipient) -> Result<String, Failure> {
-    let is_encrypted = client.is_encrypted(to).await.map_err(|error| request_failure(&error))?;
-    if is_encrypted != Some(true) {
-        let allowed = tokio::time::timeout(ENCRYPT_TIMEOUT, client.check_can_encrypt(to)).await;
-        allowed.unwrap_or(Err(EncryptError::Unreachable)).map_err(encrypt_failure)?;
+pub(crate) async fn enable(messenger: &Messenger, peer: &Peer) -> Result<String, Failure> {
+    let result = tokio::time::timeout(ENCRYPT_TIMEOUT, messenger.encryption().enable(peer)).await;
+    match result.unwrap_or(Err(SynodError::Pending)) {
+        Ok(()) => Ok(ENABLED_NOTICE.to_owned()),
+        Err(SynodError::Pending) => Err(Failure::unavailable(PENDING_NOTICE)),
+        Err(SynodError::Refused { code, detail }) if code == SendError::ENCRYPTION_REFUSED => {
+            let text = format!("{detail}. New messages are sent unencrypted");
+            Err(Failure::new(Exit::NotAllowed, sanitize(&text)))
+        }
+        Err(error) => Err(messenger_failure(error)),
     }
-    let result = tokio::time::timeout(ENCRYPT_TIMEOUT, client.encrypt(to.clone())).await;
-    result.unwrap_or(Err(EncryptError::Pending)).map_err(encrypt_failure)?;
-    Ok(ENABLED_NOTICE.to_owned())
 }
 
 /// Withdraws a request for encryption that has not succeeded, and returns the notice to show.
-pub(crate) async fn cancel(client: &Client, to: &Recipient) -> Result<String, Failure> {
-    client.cancel_encryption(to).await.map_err(encrypt_failure)?;
+pub(crate) async fn cancel(messenger: &Messenger, peer: &Peer) -> Result<String, Failure> {
+    messenger.encryption().cancel(peer).await.map_err(messenger_failure)?;
     Ok(CANCELLED_NOTICE.to_owned())
-}
-
-fn encrypt_failure(error: EncryptError) -> Failure {
-    match error {
-        EncryptError::NoRecipients => Failure::new(Exit::Rejected, NO_RECIPIENT_KEYS),
-        EncryptError::Pending => Failure::unavailable(format!(
-            "{error}. New messages are queued until then; /encrypt cancel gives up"
-        )),
-        EncryptError::Refused(_) => {
-            let text = format!("{error}. New messages are sent unencrypted");
-            Failure::new(Exit::NotAllowed, sanitize(&text))
-        }
-        EncryptError::Unreachable => Failure::unavailable(error),
-        EncryptError::NoKeys
-        | EncryptError::TooManyMembers
-        | EncryptError::Channel
-        | EncryptError::Cancelled
-        | EncryptError::AlreadyEncrypted => Failure::new(Exit::Rejected, error),
-        EncryptError::NotAllowed | EncryptError::Stopped => Failure::new(Exit::NotAllowed, error),
-    }
 }
 
 #[cfg(test)]

@@ -1,49 +1,42 @@
 //! `synod logout`: ends this device's session and deletes its local data.
 
 use common::context::ClientProfile;
-use common::exit::{CommandResult, Exit, Failure, call_failure, request_failure};
+use common::exit::{CommandResult, Exit, Failure};
 use common::outln;
-use synod_client::{Client, SignOutRisk};
+use synod_client::{Messenger, SignOutRisk};
 
-use super::chat::{Backlog, start_client};
-use super::encryption::backup_failure;
 use crate::user::args::LogoutArgs;
-use crate::user::session::run_saving_tokens;
+use crate::user::device::{self, Backlog, messenger_failure};
 
 /// Runs `synod logout`.
 pub(crate) async fn run(args: LogoutArgs) -> CommandResult {
     let profile = ClientProfile::from_args(&args.client)?;
-    let (client, inbox) = start_client(&profile, Backlog::Skip)?;
-    // Drop the inbox, so that the client discards incoming events and does not confirm their
-    // delivery.
+    let (messenger, inbox) = device::start(&profile, Backlog::Skip).await?;
+    // Nothing is shown, so no delivery must be confirmed.
     drop(inbox);
-    let work = async {
-        // Run the check even with `--force`, for its side effects: it uploads pending data and
-        // renews an expired access token.
-        let checked = check_nothing_is_lost(&client).await;
-        if !args.force {
-            checked?;
-        }
-        client.logout().await.map(|()| Exit::Ok).map_err(|error| call_failure(&error))
-    };
-    run_saving_tokens(&client, &profile, work).await?;
+    let result = sign_out(&messenger, args.force).await;
+    messenger.stop().await;
+    result?;
     profile.remove_device_files()?;
-    outln!("signed out {}, and deleted this device's messages and keys", client.user());
+    outln!("signed out {}, and deleted this device's messages and keys", messenger.user_id());
     Ok(Exit::Ok)
 }
 
-async fn check_nothing_is_lost(client: &Client) -> Result<(), Failure> {
-    // Ignore a failed upload to the key backup. The check below then reports the messages that were
-    // not uploaded.
-    let _ = client.flush_key_backup().await;
-    let risk = client.sign_out_risk().await.map_err(|error| {
-        let failure = backup_failure(error);
-        Failure::new(
-            failure.exit,
-            format!("{}. --force signs out without this check", failure.message),
-        )
+async fn sign_out(messenger: &Messenger, is_forced: bool) -> Result<(), Failure> {
+    // Run the check even with `--force`, because it uploads what the key backup lacks.
+    let checked = check_nothing_is_lost(messenger).await;
+    if !is_forced {
+        checked?;
+    }
+    messenger.account().sign_out().await.map_err(messenger_failure)
+}
+
+async fn check_nothing_is_lost(messenger: &Messenger) -> Result<(), Failure> {
+    let risk = messenger.account().sign_out_risk().await.map_err(|error| {
+        let Failure { exit, message } = messenger_failure(error);
+        Failure::new(exit, format!("{message}. --force signs out without this check"))
     })?;
-    let unsent = client.pending_sends().await.map_err(|error| request_failure(&error))?.len();
+    let unsent = messenger.messages().unsent_count().await.map_err(messenger_failure)?;
     match warning(risk, unsent) {
         Some(warning) => Err(Failure::new(Exit::Rejected, format!("{warning}, or pass --force"))),
         None => Ok(()),

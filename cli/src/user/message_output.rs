@@ -44,7 +44,8 @@ pub(crate) fn print_event(incoming: ClientEvent, json: bool) -> Result<bool, Fai
             eprintln!("synod: {}", sanitize(&verification::paused_notice(&users)));
         }
         ClientEvent::VerificationChanged { warnings } => {
-            if let Some(text) = verification::warning_text(&warnings) {
+            let users = warnings.iter().map(|device| device.user.as_str());
+            if let Some(text) = verification::warning_text(users) {
                 eprintln!("synod: {}", sanitize(&text));
             }
         }
@@ -204,8 +205,8 @@ pub(crate) fn attachment_labels(body: &frames::MessageBody) -> String {
             None => format!(" [file {uri}]"),
         }
     };
-    // Limit the number of labels, because version 0.1 stored decrypted messages with any number of
-    // attachments.
+    // Limit the number of labels, because the message's bytes come from others, and each label
+    // searches the attachments.
     body.attachment_uris.iter().take(chat::limits::ATTACHMENTS_MAX).map(label).collect()
 }
 

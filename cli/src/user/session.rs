@@ -1,5 +1,5 @@
-//! Connects the chat commands as the logged-in user, and saves the session's tokens when the client
-//! refreshes them.
+//! Connects the commands that have no store as the logged-in user, and saves the session's tokens
+//! when they are refreshed.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use common::args::ClientArgs;
 use common::context::ClientProfile;
 use common::exit::{CommandResult, Exit, Failure, call_failure};
 use synod_client::messenger::ConnectionState;
-use synod_client::{Client, ClientEvent, Inbox};
+use synod_client::{Client, ClientEvent, Credentials, Inbox};
 
 /// Timeout for a send. It is short, because a person is waiting and a script can retry.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ pub(crate) async fn run_saving_tokens(
     let mut tokens = client.watch_credentials();
     let save_on_refresh = async {
         while tokens.changed().await.is_ok() {
-            save_session(client, profile);
+            save_session(profile, &client.credentials());
         }
         std::future::pending::<CommandResult>().await
     };
@@ -53,11 +53,11 @@ pub(crate) async fn run_saving_tokens(
 /// Stops the client and saves its tokens, which may have been refreshed.
 pub(crate) async fn stop_and_save(client: &Client, profile: &ClientProfile) {
     client.stop().await;
-    save_session(client, profile);
+    save_session(profile, &client.credentials());
 }
 
-fn save_session(client: &Client, profile: &ClientProfile) {
-    if let Err(failure) = profile.save_session(&client.credentials()) {
+pub(super) fn save_session(profile: &ClientProfile, session: &Credentials) {
+    if let Err(failure) = profile.save_session(session) {
         eprintln!("synod: cannot save the session: {failure}");
     }
 }

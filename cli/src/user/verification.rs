@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 
 use chat::UserId;
-use common::exit::{Exit, Failure, call_failure, request_failure};
-use synod_client::{
-    ApprovalCode, Client, IdentityError, IdentityStatus, NewDevice, Recipient, RequestError,
-    Verification,
+use common::exit::{Exit, Failure};
+use synod_client::messenger::{
+    DeviceApproval, EncryptionDetails, Messenger, Peer, VerificationState,
 };
+
+use crate::user::device::messenger_failure;
 
 const APPROVED: &str = "this device is approved: it can verify contacts and /approve other devices";
 const RESET_WARNING: &str = "your contacts will be warned and must verify you again, and your other \
@@ -26,19 +27,22 @@ pub(crate) struct VerificationSummary {
     pub(crate) notices: Vec<String>,
 }
 
-pub(crate) async fn summary(
-    client: &Client,
-    to: &Recipient,
-) -> Result<VerificationSummary, RequestError> {
+/// Returns an empty summary if the messenger has stopped.
+pub(crate) async fn summary(messenger: &Messenger, peer: &Peer) -> VerificationSummary {
+    let details = messenger.encryption().details(peer).await;
+    details.map(|details| summarize(&details, &messenger.user_id(), peer)).unwrap_or_default()
+}
+
+fn summarize(details: &EncryptionDetails, own_user: &str, peer: &Peer) -> VerificationSummary {
     let mut notices = Vec::new();
-    for user in client.paused_by(to).await? {
-        let reason = match client.verification(to, &user).await? {
-            _ if user == *client.user() => {
-                "one of your devices is not approved. Type /identity on \
-                                            each, and sign out any that you do not know"
+    for user in &details.paused_by {
+        let reason = match state_of(details, user) {
+            _ if user == own_user => {
+                "one of your devices is not approved. Type /identity on each, \
+                                      and sign out any that you do not know"
                     .to_owned()
             }
-            Verification::Changed => format!(
+            VerificationState::Changed => format!(
                 "the safety number with {user} has changed. Compare /safety and /verify again, or \
                  /unverify"
             ),
@@ -49,16 +53,15 @@ pub(crate) async fn summary(
         };
         notices.push(format!("sending is paused: {reason}"));
     }
-    let warnings = client.device_warnings().await?;
-    let is_clear = notices.is_empty() && warnings.iter().all(|it| it.user != *client.user());
-    let is_verified = match to {
-        Recipient::User(user) if is_clear => {
-            client.verification(to, user).await? == Verification::Verified
-        }
-        _ => false,
-    };
-    notices.extend(warning_text(&warnings));
-    Ok(VerificationSummary { is_verified, notices })
+    notices.extend(warning_text(details.warnings.iter().map(|device| device.user_id.as_str())));
+    let is_verified = notices.is_empty()
+        && matches!(peer, Peer::User { id } if state_of(details, id) == VerificationState::Verified);
+    VerificationSummary { is_verified, notices }
+}
+
+fn state_of(details: &EncryptionDetails, user: &str) -> VerificationState {
+    let member = details.members.iter().find(|member| member.user_id == user);
+    member.map_or(VerificationState::Unverified, |member| member.state)
 }
 
 /// Returns the notice that sending is paused because each of these users has an unapproved device
@@ -72,10 +75,10 @@ pub(crate) fn paused_notice(users: &[UserId]) -> String {
     )
 }
 
-pub(crate) fn warning_text(warnings: &[NewDevice]) -> Option<String> {
-    let names: BTreeSet<&str> = warnings.iter().map(|warning| warning.user.as_str()).collect();
-    let names = Vec::from_iter(names).join(", ");
-    (!warnings.is_empty()).then(|| {
+/// Returns the warning about unapproved devices of these users, if there are any.
+pub(crate) fn warning_text<'a>(users: impl Iterator<Item = &'a str>) -> Option<String> {
+    let names = Vec::from_iter(BTreeSet::from_iter(users)).join(", ");
+    (!names.is_empty()).then(|| {
         format!(
             "warning: an unapproved device has joined a verified conversation as {names}, so \
              messages in that name may be forged. /dismiss NAME removes this warning"
@@ -83,44 +86,27 @@ pub(crate) fn warning_text(warnings: &[NewDevice]) -> Option<String> {
     })
 }
 
-pub(crate) fn identity_failure(error: IdentityError) -> Failure {
-    match &error {
-        IdentityError::Rest(error) => call_failure(error),
-        IdentityError::Request(error) => request_failure(error),
-        IdentityError::InvalidCode | IdentityError::OwnUser => Failure::usage(error),
-        IdentityError::NotPublished => Failure::unavailable(error),
-        IdentityError::NotApproved => {
-            Failure::new(Exit::NotAllowed, "this device is not approved: /identity says what to do")
-        }
-        IdentityError::NoKeys
-        | IdentityError::WrongCode
-        | IdentityError::OutdatedDevice
-        | IdentityError::NoIdentity
-        | IdentityError::ResetBlocked
-        | IdentityError::NotCurrent => Failure::new(Exit::Rejected, error),
-    }
-}
-
 /// `/identity`.
-pub(crate) async fn identity(client: &Client, argument: &str) -> Result<String, Failure> {
+pub(crate) async fn identity(messenger: &Messenger, argument: &str) -> Result<String, Failure> {
+    let encryption = messenger.encryption();
     let result = match argument {
-        "" => client.identity_status().await.map(|status| status_text(&status)),
-        "wait" => client.wait_for_approval().await.map(|()| APPROVED.to_owned()),
+        "" => encryption.approval().await.map(|status| status_text(&status)),
+        "wait" => encryption.wait_for_approval().await.map(|()| APPROVED.to_owned()),
         "reset" => return Err(Failure::usage(RESET_WARNING)),
-        "reset confirm" => client
+        "reset confirm" => encryption
             .reset_identity()
             .await
             .map(|()| format!("your identity is reset, and {APPROVED}")),
         _ => return Err(Failure::usage("use /identity, /identity wait or /identity reset")),
     };
-    result.map_err(identity_failure)
+    result.map_err(messenger_failure)
 }
 
-fn status_text(status: &IdentityStatus) -> String {
+fn status_text(status: &DeviceApproval) -> String {
     let (code, state) = match status {
-        IdentityStatus::Approved => return APPROVED.to_owned(),
-        IdentityStatus::Unapproved(code) => (code, "this device is not approved"),
-        IdentityStatus::Superseded(code) => {
+        DeviceApproval::Approved => return APPROVED.to_owned(),
+        DeviceApproval::Unapproved { code } => (code, "this device is not approved"),
+        DeviceApproval::Superseded { code } => {
             (code, "another device has reset your identity; sign it out if it is not yours")
         }
     };
@@ -132,29 +118,31 @@ fn status_text(status: &IdentityStatus) -> String {
 }
 
 /// `/approve`.
-pub(crate) async fn approve(client: &Client, code: &str) -> Result<String, Failure> {
-    let code: ApprovalCode = code.parse().map_err(IdentityError::from).map_err(identity_failure)?;
-    client.approve_device(&code).await.map_err(identity_failure)?;
+pub(crate) async fn approve(messenger: &Messenger, code: &str) -> Result<String, Failure> {
+    messenger.encryption().approve_device(code).await.map_err(messenger_failure)?;
     Ok("the device is approved: if it is not waiting, type /identity there to finish".to_owned())
 }
 
 /// `/safety`: returns the number to compare with `other`, with instructions.
 pub(crate) async fn safety_number(
-    client: &Client,
-    to: &Recipient,
-    other: &UserId,
+    messenger: &Messenger,
+    peer: &Peer,
+    other: &str,
 ) -> Result<String, Failure> {
-    if client.is_encrypted(to).await.map_err(|error| request_failure(&error))? == Some(false) {
+    let encryption = messenger.encryption();
+    if !encryption.is_enabled(peer).await.map_err(messenger_failure)? {
         let hint = "this conversation is not encrypted: enable encryption with /encrypt";
         return Err(Failure::new(Exit::Rejected, hint));
     }
-    let number = client.safety_number(other).await.map_err(identity_failure)?;
-    let state = client.verification(to, other).await.map_err(|error| request_failure(&error))?;
-    let instruction = match state {
-        Verification::Verified => "You have verified it",
-        Verification::UnapprovedDevice => "You have verified it, but another device has joined",
-        Verification::Changed => "It has changed since you verified it: compare it again",
-        Verification::Unverified => {
+    let number = encryption.safety_number(other).await.map_err(messenger_failure)?;
+    let details = encryption.details(peer).await.map_err(messenger_failure)?;
+    let instruction = match state_of(&details, other) {
+        VerificationState::Verified => "You have verified it",
+        VerificationState::UnapprovedDevice => {
+            "You have verified it, but another device has joined"
+        }
+        VerificationState::Changed => "It has changed since you verified it: compare it again",
+        VerificationState::Unverified => {
             "Compare it in person or on the phone. Only /verify keeps other devices from reading"
         }
     };

@@ -3,18 +3,14 @@
 //!
 //! Each command returns the lines to show. These lines are not yet sanitized for the terminal.
 
-use chat::{CanonicalId, Seq, UserId};
-use common::exit::{Exit, Failure, call_failure, request_failure};
-use proto::frames::Message;
+use chat::Timestamp;
+use common::exit::{Exit, Failure};
 use proto::time::rfc3339;
-use synod_client::{
-    Client, EncryptionStatus, KeyBackupError, KeyBackupState, KeyBackupStatus, Recipient,
-    RecoveryKey,
-};
+use synod_client::messenger::{KeyBackupInfo, KeyBackupUse, Message, Messenger, Peer};
 
-use crate::user::encryption::{self, backup_failure};
+use crate::user::device::messenger_failure;
 use crate::user::input::parse_user;
-use crate::user::verification::{self, identity_failure};
+use crate::user::{encryption, verification};
 
 /// Shown when a command needs an open conversation.
 pub(super) const NO_CONVERSATION: &str = "no conversation is open: use /to NAME first";
@@ -24,8 +20,6 @@ const COMMANDS: [&str; 10] = [
 ];
 /// Search results that are shown: few enough to fit on a screen.
 const HITS_MAX: u32 = 10;
-/// How many of the newest messages `/edit` and `/react` consider.
-pub(super) const RECENT_MESSAGES: u32 = 100;
 const BACKUP_USAGE: &str =
     "use /backup, /backup create, /backup restore KEY, /backup replace or /backup delete";
 
@@ -39,33 +33,34 @@ fn split_command(line: &str) -> (&str, &str) {
     (command, argument.trim())
 }
 
-/// Runs a command for which [`is_command`] is true. `to` is the open conversation.
+/// Runs a command for which [`is_command`] is true. `to` is the open conversation. An edit or a
+/// reaction is only queued when this returns.
 pub(super) async fn run(
-    client: &Client,
-    to: Option<&Recipient>,
+    messenger: &Messenger,
+    to: Option<&Peer>,
     line: &str,
 ) -> Result<Vec<String>, Failure> {
     let (command, argument) = split_command(line);
     let output = match (command, to) {
-        ("backup", _) => return backup(client, argument).await,
-        ("search", _) => return search(client, to, argument).await,
-        ("identity", _) => verification::identity(client, argument).await?,
-        ("approve", _) => verification::approve(client, argument).await?,
+        ("backup", _) => return backup(messenger, argument).await,
+        ("search", _) => return search(messenger, to, argument).await,
+        ("identity", _) => verification::identity(messenger, argument).await?,
+        ("approve", _) => verification::approve(messenger, argument).await?,
         (_, None) => return Err(Failure::usage(NO_CONVERSATION)),
-        ("edit", Some(to)) => edit(client, to, argument).await?,
-        ("react", Some(to)) => react(client, to, argument).await?,
+        ("edit", Some(to)) => edit(messenger, to, argument).await?,
+        ("react", Some(to)) => react(messenger, to, argument).await?,
         ("safety", Some(to)) => {
-            verification::safety_number(client, to, &member(to, argument)?).await?
+            verification::safety_number(messenger, to, &member(to, argument)?).await?
         }
-        ("verify", Some(to)) => verify(client, to, argument).await?,
+        ("verify", Some(to)) => verify(messenger, to, argument).await?,
         ("dismiss", Some(to)) => {
             let user = member(to, argument)?;
-            client.dismiss_warnings(&user).await.map_err(identity_failure)?;
+            messenger.encryption().dismiss_warnings(&user).await.map_err(messenger_failure)?;
             format!("dismissed the warnings about the devices of {user} that have left")
         }
         ("unverify", Some(to)) => {
             let user = member(to, argument)?;
-            client.unverify(&user).await.map_err(identity_failure)?;
+            messenger.encryption().unverify(&user).await.map_err(messenger_failure)?;
             format!("{user} is not verified: their new devices do not pause sending")
         }
         _ => return Err(Failure::usage(format!("unknown command /{command}: type /help"))),
@@ -74,18 +69,18 @@ pub(super) async fn run(
 }
 
 /// Returns the named user or, without a name, the other user of a direct conversation.
-fn member(to: &Recipient, name: &str) -> Result<UserId, Failure> {
+fn member(to: &Peer, name: &str) -> Result<String, Failure> {
     match (name, to) {
-        ("", Recipient::User(user)) => Ok(user.clone()),
+        ("", Peer::User { id }) => Ok(id.clone()),
         ("", _) => Err(Failure::usage("in a group, name the member after the command")),
-        (name, _) => parse_user(name),
+        (name, _) => parse_user(name).map(|user| user.to_string()),
     }
 }
 
-async fn verify(client: &Client, to: &Recipient, argument: &str) -> Result<String, Failure> {
+async fn verify(messenger: &Messenger, to: &Peer, argument: &str) -> Result<String, Failure> {
     let (name, number) = match to {
-        Recipient::User(_) => ("", argument),
-        _ => split_command(argument),
+        Peer::User { .. } => ("", argument),
+        Peer::Group { .. } => split_command(argument),
     };
     if number.is_empty() {
         let usage =
@@ -93,62 +88,61 @@ async fn verify(client: &Client, to: &Recipient, argument: &str) -> Result<Strin
         return Err(Failure::usage(usage));
     }
     let user = member(to, name)?;
-    client.verify(&user, number).await.map_err(identity_failure)?;
+    messenger.encryption().verify(&user, number).await.map_err(messenger_failure)?;
     Ok(format!("{user} is verified: sending pauses while either of you has an unapproved device"))
 }
 
-/// Returns the newest readable message for which `is_wanted` is true.
-async fn newest_message(
-    client: &Client,
-    to: &Recipient,
+/// Returns the seq of the newest readable message in the store for which `is_wanted` is true.
+async fn newest_seq(
+    messenger: &Messenger,
+    to: &Peer,
     is_wanted: impl Fn(&Message) -> bool,
-) -> Result<CanonicalId, Failure> {
-    let conversation = to.conversation(client.user());
-    let page = client.stored_history(conversation, None, RECENT_MESSAGES as usize).await;
-    let page = page.map_err(|error| request_failure(&error))?;
-    let found = page.messages.iter().rfind(|message| {
-        let status = EncryptionStatus::of(message);
-        matches!(status, EncryptionStatus::Plaintext | EncryptionStatus::Decrypted)
-            && !message.state.as_ref().is_some_and(|state| state.deleted)
-            && is_wanted(message)
+) -> Result<u64, Failure> {
+    let newest = messenger.messages().newest(to).await.map_err(messenger_failure)?;
+    let found = newest.iter().rfind(|message| {
+        message.encryption.is_readable() && !message.is_deleted && is_wanted(message)
     });
-    let id = found.map(|message| CanonicalId { conversation, seq: Seq(message.seq) });
-    id.ok_or_else(|| Failure::new(Exit::NotFound, "there is no recent message to change"))
+    let seq = found.map(|message| message.seq);
+    seq.ok_or_else(|| Failure::new(Exit::NotFound, "there is no recent message to change"))
 }
 
-async fn edit(client: &Client, to: &Recipient, text: &str) -> Result<String, Failure> {
+async fn edit(messenger: &Messenger, to: &Peer, text: &str) -> Result<String, Failure> {
     if text.is_empty() {
         return Err(Failure::usage("use /edit TEXT to replace the text of your last message"));
     }
-    let id = newest_message(client, to, |message| message.sender == client.user().as_str()).await?;
-    client.edit(id, text).await.map_err(|error| call_failure(&error))?;
+    let seq = newest_seq(messenger, to, |message| message.is_own).await?;
+    messenger.messages().edit(to, seq, text).await.map_err(messenger_failure)?;
     Ok("edited your last message".to_owned())
 }
 
-async fn react(client: &Client, to: &Recipient, reaction: &str) -> Result<String, Failure> {
-    let id = newest_message(client, to, |_| true).await?;
-    client.react(id, reaction).await.map_err(|error| call_failure(&error))?;
-    let done = if reaction.is_empty() { "removed your reaction to" } else { "reacted to" };
+async fn react(messenger: &Messenger, to: &Peer, reaction: &str) -> Result<String, Failure> {
+    let seq = newest_seq(messenger, to, |_| true).await?;
+    let reaction = Some(reaction.to_owned()).filter(|text| !text.is_empty());
+    let done = if reaction.is_none() { "removed your reaction to" } else { "reacted to" };
+    messenger.messages().react(to, seq, reaction).await.map_err(messenger_failure)?;
     Ok(format!("{done} the last message"))
 }
 
 async fn search(
-    client: &Client,
-    to: Option<&Recipient>,
+    messenger: &Messenger,
+    to: Option<&Peer>,
     words: &str,
 ) -> Result<Vec<String>, Failure> {
     if words.is_empty() {
         return Err(Failure::usage("use /search WORDS"));
     }
-    let results = client.search_messages(words, to.cloned(), HITS_MAX).await;
-    let results = results.map_err(|error| request_failure(&error))?;
+    let results = messenger.messages().search(words, HITS_MAX, to.cloned()).await;
+    let results = results.map_err(messenger_failure)?;
+    let own_user = messenger.user_id();
     let mut lines = Vec::new();
     for hit in results.hits.iter().rev() {
+        let is_incoming = matches!(&hit.peer, Peer::User { id } if *id == hit.sender);
+        let recipient = if is_incoming { own_user.as_str() } else { hit.peer.id() };
         lines.push(format!(
             "{}  {} → {}  {}{}",
-            rfc3339(hit.at),
+            rfc3339(Timestamp(hit.sent_at_ms)),
             hit.sender,
-            hit.recipient,
+            recipient,
             encryption::unapproved_mark(hit.is_from_unapproved_device),
             hit.text
         ));
@@ -156,7 +150,7 @@ async fn search(
     if lines.is_empty() {
         lines.push("no message matches".to_owned());
     }
-    if !results.complete {
+    if !results.is_complete {
         lines.push(
             "the cluster did not search all unencrypted messages: try again later".to_owned(),
         );
@@ -164,17 +158,18 @@ async fn search(
     Ok(lines)
 }
 
-async fn backup(client: &Client, argument: &str) -> Result<Vec<String>, Failure> {
+async fn backup(messenger: &Messenger, argument: &str) -> Result<Vec<String>, Failure> {
+    let backup = messenger.key_backup();
     let output = match split_command(argument) {
-        ("", _) => status_text(&client.key_backup_status().await.map_err(backup_failure)?),
+        ("", _) => status_text(&backup.status().await.map_err(messenger_failure)?),
         ("create", "") => {
-            return client.create_key_backup().await.map(key_lines).map_err(backup_failure);
+            return backup.create().await.map(key_lines).map_err(messenger_failure);
         }
         ("replace", "confirm") => {
-            return client.replace_key_backup().await.map(key_lines).map_err(backup_failure);
+            return backup.replace().await.map(key_lines).map_err(messenger_failure);
         }
         ("delete", "confirm") => {
-            client.delete_key_backup().await.map_err(backup_failure)?;
+            backup.delete().await.map_err(messenger_failure)?;
             "the key backup is deleted".to_owned()
         }
         (action @ ("replace" | "delete"), _) => {
@@ -183,9 +178,7 @@ async fn backup(client: &Client, argument: &str) -> Result<Vec<String>, Failure>
             )));
         }
         ("restore", key) => {
-            let key: RecoveryKey =
-                key.parse().map_err(KeyBackupError::from).map_err(backup_failure)?;
-            let report = client.restore_key_backup(&key).await.map_err(backup_failure)?;
+            let report = backup.restore_with_report(key).await.map_err(messenger_failure)?;
             let restored = report.restored;
             let damaged = report.damaged;
             format!("restored {restored} messages and skipped {damaged} damaged entries")
@@ -195,18 +188,18 @@ async fn backup(client: &Client, argument: &str) -> Result<Vec<String>, Failure>
     Ok(vec![output])
 }
 
-fn key_lines(key: RecoveryKey) -> Vec<String> {
+fn key_lines(key: String) -> Vec<String> {
     let advice = "this is your recovery key. Keep it safe: it is not shown again, and anyone who has \
                   it and can sign in as you can read your history and approve devices";
-    vec![key.to_string(), advice.to_owned()]
+    vec![key, advice.to_owned()]
 }
 
-fn status_text(status: &KeyBackupStatus) -> String {
+fn status_text(status: &KeyBackupInfo) -> String {
     let state = match status.state {
-        KeyBackupState::Absent => "there is no key backup: create one with /backup create",
-        KeyBackupState::Locked => "the key backup is locked: unlock it with /backup restore KEY",
-        KeyBackupState::Stopped => encryption::BACKUP_STOPPED_NOTICE,
-        KeyBackupState::Active => "the key backup is on",
+        KeyBackupUse::Absent => "there is no key backup: create one with /backup create",
+        KeyBackupUse::Locked => "the key backup is locked: unlock it with /backup restore KEY",
+        KeyBackupUse::Stopped => encryption::BACKUP_STOPPED_NOTICE,
+        KeyBackupUse::Active => "the key backup is on",
     };
     let error = status.last_error.as_ref().map(|error| format!("; last error: {error}"));
     format!(

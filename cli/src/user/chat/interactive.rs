@@ -17,7 +17,6 @@ use synod_client::messenger::{
     NewMessage, Peer, Presence, Subscription, Timeline, TimelineItem, TimelineStatus, UnreadTotal,
     Update, Watcher,
 };
-use synod_client::{Client, Recipient};
 
 use super::{
     actions::{self, NO_CONVERSATION},
@@ -25,7 +24,7 @@ use super::{
     keys::{self, Key},
     list::{self, LiveList},
     raw_terminal::{self, RawTerminal},
-    resolve_recipient, transcript,
+    resolve, transcript,
     view::{self, ChatPane, ListPane, Pane, UiState},
 };
 use crate::user::encryption;
@@ -92,8 +91,6 @@ struct OpenConversation {
 }
 
 struct ChatApp<'a> {
-    /// Used for the commands that are shared with line mode.
-    client: &'a Client,
     messenger: &'a Messenger,
     ui: UiState,
     connection: Watcher<ConnectionState>,
@@ -122,13 +119,9 @@ enum Change {
 }
 
 /// Runs the UI until the user quits.
-pub(super) async fn run(
-    client: &Client,
-    messenger: &Messenger,
-    with: Option<&str>,
-) -> CommandResult {
+pub(super) async fn run(messenger: &Messenger, with: Option<&str>) -> CommandResult {
     let signals = ShutdownSignals::listen()?;
-    let mut app = ChatApp::new(client, messenger)?;
+    let mut app = ChatApp::new(messenger)?;
     if let Some(name) = with {
         app.open_conversation(name).await?;
     }
@@ -158,7 +151,7 @@ pub(super) async fn run(
 }
 
 impl<'a> ChatApp<'a> {
-    fn new(client: &'a Client, messenger: &'a Messenger) -> Result<ChatApp<'a>, Failure> {
+    fn new(messenger: &'a Messenger) -> Result<ChatApp<'a>, Failure> {
         let pinned = LiveList::open(messenger, Some(true), LIST_PAGE_SIZE)?;
         let others = LiveList::open(messenger, Some(false), LIST_PAGE_SIZE)?;
         let ui = UiState {
@@ -171,7 +164,6 @@ impl<'a> ChatApp<'a> {
             utc_offset_ms: raw_terminal::utc_offset_ms(),
         };
         Ok(ChatApp {
-            client,
             messenger,
             ui,
             connection: messenger.watch_connection(),
@@ -245,10 +237,14 @@ impl<'a> ChatApp<'a> {
                 *self.ui.new_messages.entry(message.peer.id().to_owned()).or_default() += 1;
             }
             Event::GroupChanged { conversation_id } => {
-                let id_of = |to: &Recipient| to.conversation(self.client.user()).to_string();
-                if matches!(&self.ui.pane, Pane::Chat(it) if id_of(&it.to) == conversation_id) {
+                let id_of = |peer| self.messenger.conversations().id_of(peer).ok();
+                let open_id = self.open.as_ref().and_then(|open| id_of(&open.peer));
+                if open_id.is_some_and(|id| id.to_string() == conversation_id) {
                     self.request_members();
                 }
+            }
+            Event::ChangeRefused { detail, .. } => {
+                self.ui.notice.push(format!("the change was refused: {detail}"));
             }
             Event::VerificationChanged => self.read_verification().await,
             Event::KeyBackupStopped => {
@@ -285,19 +281,20 @@ impl<'a> ChatApp<'a> {
     }
 
     async fn open_conversation(&mut self, name: &str) -> Result<(), Failure> {
-        let to = resolve_recipient(self.client, name).await?;
-        let is_direct = matches!(to, Recipient::User(_));
-        let peer = if is_direct { Peer::user(name) } else { Peer::group(name) };
+        let peer = resolve(self.messenger, name).await?;
+        let to = peer.clone();
+        let name = to.id().to_owned();
+        let is_direct = matches!(peer, Peer::User { .. });
         let timeline = self.messenger.timeline(&peer, PAGE_SIZE).map_err(Failure::usage)?;
         let updates = timeline.subscribe();
         let timeline = timeline.into();
         self.open =
             Some(OpenConversation { peer, timeline, updates, items: Vec::new(), presence: None });
-        self.ui.new_messages.remove(name);
+        self.ui.new_messages.remove(&name);
         self.ui.pane = Pane::Chat(ChatPane {
             to,
-            id: name.to_owned(),
-            members: Vec::from_iter(is_direct.then(|| name.to_owned())),
+            id: name.clone(),
+            members: Vec::from_iter(is_direct.then_some(name)),
             channel_size: None,
             presence: BTreeMap::new(),
             entries: Vec::new(),
@@ -377,8 +374,9 @@ impl<'a> ChatApp<'a> {
 
     fn show_entries(&mut self) {
         let (Pane::Chat(chat_pane), Some(open)) = (&mut self.ui.pane, &self.open) else { return };
-        let (end, own_user) = (chat_pane.page_stack.last().copied(), self.client.user().as_str());
-        chat_pane.entries = transcript::entries(&open.items, end, own_user, chat_pane.is_encrypted);
+        let (end, own_user) = (chat_pane.page_stack.last().copied(), self.messenger.user_id());
+        chat_pane.entries =
+            transcript::entries(&open.items, end, &own_user, chat_pane.is_encrypted);
     }
 
     /// Moves the timeline to the page on top of `page_stack`, or to the newest messages if the
@@ -398,8 +396,7 @@ impl<'a> ChatApp<'a> {
 
     async fn read_verification(&mut self) {
         if let Pane::Chat(chat_pane) = &mut self.ui.pane {
-            chat_pane.verification =
-                verification::summary(self.client, &chat_pane.to).await.unwrap_or_default();
+            chat_pane.verification = verification::summary(self.messenger, &chat_pane.to).await;
         }
     }
 
@@ -490,14 +487,14 @@ impl<'a> ChatApp<'a> {
     /// Enables encryption in the open conversation. Returns the confirmation or error to show.
     async fn encrypt(&mut self) -> String {
         let Pane::Chat(chat_pane) = &self.ui.pane else { return NO_CONVERSATION.to_owned() };
-        let result = encryption::enable(self.client, &chat_pane.to).await;
+        let result = encryption::enable(self.messenger, &chat_pane.to).await;
         self.discard_typeahead = result.is_err();
         result.unwrap_or_else(|failure| failure.message)
     }
 
     async fn cancel_encryption(&mut self) -> String {
         let Pane::Chat(chat_pane) = &self.ui.pane else { return NO_CONVERSATION.to_owned() };
-        let result = encryption::cancel(self.client, &chat_pane.to).await;
+        let result = encryption::cancel(self.messenger, &chat_pane.to).await;
         result.unwrap_or_else(|failure| failure.message)
     }
 
@@ -508,10 +505,10 @@ impl<'a> ChatApp<'a> {
             Pane::Chat(chat_pane) => Some(chat_pane.to.clone()),
             Pane::List(_) => None,
         };
-        let client = self.client;
+        let messenger = self.messenger;
         let line = line.to_owned();
         Box::pin(async move {
-            let result = actions::run(client, to.as_ref(), &line).await;
+            let result = actions::run(messenger, to.as_ref(), &line).await;
             result.unwrap_or_else(|failure| vec![failure.message])
         })
     }
@@ -578,7 +575,7 @@ mod tests {
     use futures::future::BoxFuture;
     use proto::frames::{Message, MessageBody, MessageState, Reaction};
     use synod_client::{
-        Config, Connector, Credentials, Inbox, RestError,
+        Client, Config, Connector, Credentials, Inbox, RestError,
         store::{CommitMode, MemoryStore, Record, Store as _, StoreOwner},
     };
     use transport::{DialError, FramedConnection};
@@ -675,8 +672,8 @@ mod tests {
     #[tokio::test]
     async fn offline_chat_shows_history_and_queues_messages() {
         let (client, inbox) = offline_client();
-        let messenger = Messenger::attach(client.clone(), inbox).await.expect("it has a store");
-        let mut app = ChatApp::new(&client, &messenger).expect("valid page sizes");
+        let messenger = Messenger::attach(client, inbox).await.expect("it has a store");
+        let mut app = ChatApp::new(&messenger).expect("valid page sizes");
         wait_for(&mut app, "bob  2 unread  (deleted)").await;
         app.open_conversation("bob").await.expect("a valid name");
         wait_for(&mut app, "bob: are you there?").await;
@@ -695,7 +692,7 @@ mod tests {
         wait_for(&mut app, "not encrypted").await;
         assert!(!app.discard_typeahead);
         type_line(&mut app, "/encrypt").await;
-        assert!(screen_text(&app).contains("nothing was changed"), "{}", screen_text(&app));
+        assert!(screen_text(&app).contains("cannot enable"), "{}", screen_text(&app));
         assert!(app.discard_typeahead, "typed-ahead input must not be sent unencrypted");
         assert!(type_line(&mut app, "/quit").await);
         messenger.stop().await;

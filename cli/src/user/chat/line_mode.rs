@@ -6,19 +6,19 @@
 
 use std::time::Duration;
 
-use chat::{ConversationId, Seq};
-use common::exit::{CommandResult, Exit, Failure, request_failure, send_failure};
+use chat::ConversationId;
+use common::exit::{CommandResult, Exit, Failure, session_ended};
 use common::outln;
 use common::style::sanitize;
-use futures::{StreamExt as _, stream::FuturesUnordered};
-use synod_client::{
-    Client, ClientEvent, Consistency, HistoryQuery, Inbox, OutgoingMessage, Recipient, SendError,
-    SendFuture,
-};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use synod_client::messenger::{Event, Messenger, NewMessage, Peer};
+use synod_client::{ClientEvent, Inbox};
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::actions;
 use super::input::{self, LineReader};
+use crate::user::device::{messenger_failure, refusal_failure};
 use crate::user::message_output::print_event;
 use crate::user::{encryption, verification};
 
@@ -33,9 +33,10 @@ const IN_FLIGHT_MAX: usize = 4000;
 /// How often the outbox is polled. Polling is needed because there is no future to await for the
 /// messages that an earlier run left in the outbox.
 const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const EARLIER_UNSENT: &str = "nothing was changed: earlier messages are not sent";
 
 /// Sends each line of stdin and prints incoming messages. Ctrl-C ends it early.
-pub(super) async fn run(client: &Client, inbox: Inbox, to: Recipient) -> CommandResult {
+pub(super) async fn run(messenger: &Messenger, inbox: Inbox, to: &Peer) -> CommandResult {
     let result = tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => Err(Failure::new(
@@ -43,24 +44,25 @@ pub(super) async fn run(client: &Client, inbox: Inbox, to: Recipient) -> Command
             "interrupted. The next `synod chat` sends the saved messages, but the last lines may \
              not have been saved; check with `synod history` after it",
         )),
-        result = Box::pin(send_lines(client, inbox, to.clone())) => result,
+        result = Box::pin(send_lines(messenger, inbox, to)) => result,
     };
-    print_verification_notices(client, &to).await;
+    print_verification_notices(messenger, to).await;
     result
 }
 
 /// Prints the verification notices, which are the reason why sending is paused and any warnings.
 /// These are the notices that the full-screen UI keeps on the screen.
-async fn print_verification_notices(client: &Client, to: &Recipient) {
-    for notice in verification::summary(client, to).await.unwrap_or_default().notices {
+async fn print_verification_notices(messenger: &Messenger, to: &Peer) {
+    for notice in verification::summary(messenger, to).await.notices {
         eprintln!("synod: {}", sanitize(&notice));
     }
 }
 
-async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> CommandResult {
-    let conversation = to.conversation(client.user());
+async fn send_lines(messenger: &Messenger, mut inbox: Inbox, to: &Peer) -> CommandResult {
+    let messages = messenger.messages();
+    let conversation = messenger.conversations().id_of(to).map_err(messenger_failure)?;
     let mut lines = LineReader::new(input::spawn_reader());
-    let mut in_flight: FuturesUnordered<SendFuture> = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     let mut stdin_ended = false;
     let mut first_error = None;
     let mut awaits_backlog = true;
@@ -70,19 +72,21 @@ async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> Command
     poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // This call is made for its side effect. If the conversation is encrypted, it makes a new
     // device join the conversation, so that the device can decrypt later messages.
-    client.is_encrypted(&to).await.map_err(|error| request_failure(&error))?;
+    messenger.encryption().details(to).await.map_err(messenger_failure)?;
     loop {
         let is_reading = !stdin_ended && in_flight.len() < IN_FLIGHT_MAX;
         tokio::select! {
             line = lines.next_line(), if is_reading => {
                 match line {
                     Some(Ok(line)) if line == "/encrypt" => {
+                        // If encryption is refused, the messages that wait in the outbox fail.
+                        wait_until_sent(messenger, EARLIER_UNSENT).await?;
                         // Exit on failure: the following lines would otherwise be sent unencrypted.
-                        let output = encryption::enable(client, &to).await?;
+                        let output = encryption::enable(messenger, to).await?;
                         outln!("{output}");
                     }
                     Some(Ok(line)) if line == "/encrypt cancel" => {
-                        match encryption::cancel(client, &to).await {
+                        match encryption::cancel(messenger, to).await {
                             Ok(output) => outln!("{output}"),
                             Err(failure) => report_error(&mut first_error, failure),
                         }
@@ -91,12 +95,18 @@ async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> Command
                         if std::mem::take(&mut awaits_backlog) {
                             receive_backlog(&mut inbox, conversation).await?;
                         }
-                        run_command(client, &mut inbox, &to, &line[1..], &mut first_error).await?;
+                        let command = run_command(messenger, to, &line[1..]);
+                        let result = print_until(command, &mut inbox, conversation).await?;
+                        if let Err(failure) = result {
+                            report_error(&mut first_error, failure);
+                        }
+                        if line.starts_with("/safety") || line.starts_with("/verify") {
+                            print_verification_notices(messenger, to).await;
+                        }
                     }
                     Some(Ok(line)) => {
-                        let message = OutgoingMessage::text(to.clone(), unescape(&line));
-                        let sending = client.enqueue(message).await;
-                        in_flight.push(sending.map_err(|error| send_failure(&error))?);
+                        let sending = messages.submit(to, NewMessage::text(unescape(&line))).await;
+                        in_flight.push(sending.map_err(messenger_failure)?);
                     }
                     Some(Err(failure)) => report_error(&mut first_error, failure),
                     None => stdin_ended = true,
@@ -104,11 +114,8 @@ async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> Command
                 last_progress = Instant::now();
             }
             Some(result) = in_flight.next() => {
-                if let Err(mut error) = result {
-                    if let SendError::Refused(problem) = &mut error {
-                        problem.detail = encryption::refusal_text(&problem.code, &problem.detail);
-                    }
-                    report_error(&mut first_error, send_failure(&error));
+                if let Err(error) = result {
+                    report_error(&mut first_error, messenger_failure(error));
                 }
                 last_progress = Instant::now();
             }
@@ -119,8 +126,7 @@ async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> Command
                 print_incoming(conversation, incoming)?;
             }
             _ = poll_timer.tick(), if !is_reading => {
-                let pending = client.pending_sends().await.map_err(|error| request_failure(&error))?;
-                let pending_count = pending.len();
+                let pending_count = messages.unsent_count().await.map_err(messenger_failure)?;
                 // Even with an empty outbox, wait until all results in `in_flight` have been
                 // collected. One of them may be a refusal, which must be reported.
                 if stdin_ended && pending_count == 0 && in_flight.is_empty() {
@@ -158,73 +164,65 @@ async fn receive_backlog(inbox: &mut Inbox, conversation: ConversationId) -> Res
     })
 }
 
-/// Runs a command and prints its output. Incoming messages are printed meanwhile, because a full
-/// inbox would block the command's requests.
-async fn run_command(
-    client: &Client,
+/// Prints incoming messages until `command` has finished, because a full inbox would block the
+/// command's requests.
+async fn print_until<T>(
+    command: impl Future<Output = T>,
     inbox: &mut Inbox,
-    to: &Recipient,
-    line: &str,
-    first_error: &mut Option<Exit>,
-) -> Result<(), Failure> {
-    let mut command = Box::pin(async {
-        if line.starts_with("edit") || line.starts_with("react") {
-            wait_for_outbox(client).await?;
-            store_newest_page(client, to).await?;
-        }
-        actions::run(client, Some(to), line).await
-    });
-    let result = loop {
+    conversation: ConversationId,
+) -> Result<T, Failure> {
+    let mut command = Box::pin(command);
+    loop {
         tokio::select! {
-            result = &mut command => break result,
-            incoming = inbox.next() => print_incoming(to.conversation(client.user()), incoming)?,
+            result = &mut command => return Ok(result),
+            incoming = inbox.next() => print_incoming(conversation, incoming)?,
         }
-    };
-    match result {
-        Ok(lines) => {
-            for line in lines {
-                outln!("{}", sanitize(&line));
-            }
-        }
-        Err(failure) => report_error(first_error, failure),
     }
-    if line.starts_with("safety") || line.starts_with("verify") {
-        print_verification_notices(client, to).await;
+}
+
+/// Runs a command and prints its output.
+async fn run_command(messenger: &Messenger, to: &Peer, line: &str) -> Result<(), Failure> {
+    let output = if line.starts_with("edit") || line.starts_with("react") {
+        change_last_message(messenger, to, line).await?
+    } else {
+        actions::run(messenger, Some(to), line).await?
+    };
+    for line in output {
+        outln!("{}", sanitize(&line));
     }
     Ok(())
 }
 
-/// Waits until the messages from earlier input lines are acknowledged, so that a slash command that
-/// acts on the last message finds the right one.
-async fn wait_for_outbox(client: &Client) -> Result<(), Failure> {
-    let deadline = Instant::now() + ACK_TIMEOUT;
-    while !client.pending_sends().await.map_err(|error| request_failure(&error))?.is_empty() {
-        if Instant::now() > deadline {
-            return Err(Failure::unavailable("nothing was changed: earlier messages are not sent"));
+/// Runs `/edit` or `/react`, and waits until the cluster has accepted or refused the change.
+async fn change_last_message(
+    messenger: &Messenger,
+    to: &Peer,
+    line: &str,
+) -> Result<Vec<String>, Failure> {
+    // The last message may be one from an earlier input line. It may also be one that is never
+    // delivered to this process: one that `synod tail` has consumed, one from before the login, or
+    // a missed post of a channel.
+    wait_until_sent(messenger, EARLIER_UNSENT).await?;
+    messenger.messages().fetch_newest(to).await.map_err(messenger_failure)?;
+    let mut events = messenger.events();
+    let output = actions::run(messenger, Some(to), line).await?;
+    wait_until_sent(messenger, "the change is saved, but not acknowledged yet").await?;
+    while let Some(event) = unconstrained(events.next()).now_or_never().flatten() {
+        if let Event::ChangeRefused { code, detail, .. } = event {
+            return Err(refusal_failure(&code, &detail));
         }
-        sleep(OUTBOX_POLL_INTERVAL).await;
     }
-    Ok(())
+    Ok(output)
 }
 
-/// Fetches the conversation's newest messages into the local store, where a command looks for the
-/// last message.
-///
-/// Delivery alone is not enough, because some messages are never delivered to this client: those
-/// that `synod tail` has consumed, those from before the login, and the missed posts of a channel.
-async fn store_newest_page(client: &Client, to: &Recipient) -> Result<(), Failure> {
-    let query = HistoryQuery {
-        conversation: to.clone(),
-        after: Seq(0),
-        before: Some(Seq(u64::MAX)),
-        limit: actions::RECENT_MESSAGES,
-        consistency: Consistency::Linearizable,
-    };
-    client.history(query).await.map(drop).map_err(|error| request_failure(&error))
+/// Waits until everything queued is acknowledged. Fails with `if_late` after [`ACK_TIMEOUT`].
+async fn wait_until_sent(messenger: &Messenger, if_late: &str) -> Result<(), Failure> {
+    let sent = timeout(ACK_TIMEOUT, messenger.messages().wait_until_sent()).await;
+    sent.map_err(|_| Failure::unavailable(if_late))?.map_err(messenger_failure)
 }
 
 fn print_incoming(conversation: ConversationId, event: Option<ClientEvent>) -> Result<(), Failure> {
-    let event = event.ok_or_else(|| send_failure(&SendError::Stopped))?;
+    let event = event.ok_or_else(session_ended)?;
     if belongs_to(conversation, &event) {
         print_event(event, false)?;
     }

@@ -1,5 +1,7 @@
 //! The rows of the conversation list.
 
+use std::time::Duration;
+
 use common::exit::{CommandResult, Exit, Failure};
 use common::outln;
 use common::style::sanitize;
@@ -8,12 +10,14 @@ use synod_client::messenger::{
     NotificationLevel, Subscription, UnreadTotal,
 };
 
-use super::{LOOKUP_TIMEOUT, transcript};
+use super::transcript;
 use crate::user::session::check_running;
 
 /// How many conversations are printed when there is no terminal. This is the largest page that the
 /// cluster returns.
 const PRINTED_MAX: u32 = 100;
+/// How long to wait for the cluster before printing what the store has.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One row of the conversation list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,8 +6,7 @@ use chat::{Seq, Timestamp};
 use common::style::{Painter, Span, TerminalSize, TextStyle, char_width, display_width, sanitize};
 use proto::time::rfc3339;
 use ratatui::{Frame, style::Style};
-use synod_client::Recipient;
-use synod_client::messenger::UnreadTotal;
+use synod_client::messenger::{Peer, UnreadTotal};
 
 use super::{
     editor::LineEditor,
@@ -58,7 +57,7 @@ pub(super) struct ListPane {
 
 /// The open conversation.
 pub(super) struct ChatPane {
-    pub(super) to: Recipient,
+    pub(super) to: Peer,
     /// ID of the other user or of the group.
     pub(super) id: String,
     /// All members of a group, including this user; for a direct conversation, only the other user.
@@ -178,7 +177,7 @@ fn presence_text(ui: &UiState, chat_pane: &ChatPane) -> String {
         return format!("   channel, {members} members");
     }
     let online = chat_pane.presence.values().filter(|(online, _)| *online).count();
-    if matches!(chat_pane.to, Recipient::Group(_)) {
+    if matches!(chat_pane.to, Peer::Group { .. }) {
         return match chat_pane.members.len() {
             0 => String::new(),
             members => format!("   {members} members, {online} online"),
@@ -343,7 +342,6 @@ fn wrap(text: &str, width: usize) -> Vec<String> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use chat::UserId;
     use ratatui::{Terminal, backend::TestBackend};
 
     use super::*;
@@ -363,7 +361,7 @@ pub(super) mod tests {
     fn ui_with(entries: Vec<TranscriptEntry>) -> UiState {
         let chat_pane = ChatPane {
             verification: VerificationSummary::default(),
-            to: Recipient::User(UserId::parse("bob").expect("a valid ID")),
+            to: Peer::user("bob"),
             id: "bob".to_owned(),
             members: Vec::new(),
             channel_size: None,
