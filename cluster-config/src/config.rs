@@ -144,7 +144,7 @@ pub struct ClusterConfig {
     /// conversation that it learnt in an earlier history epoch.
     #[serde(default, skip_serializing_if = "is_none")]
     pub history_epoch: u64,
-    /// The feature level, if it was raised beyond the first; see [`level`](Self::level).
+    /// The feature level, if it was ever raised; see [`level`](Self::level).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raised: Option<RaisedLevel>,
     /// All nodes, by id.

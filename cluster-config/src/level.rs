@@ -5,9 +5,9 @@
 //! written to a log, row, snapshot or peer RPC until the cluster is at that level, which requires
 //! every node to have reported support for it. The level never decreases.
 //!
-//! The formats of version 0.1 are level 1. To add a format, raise [`FeatureLevel::MAX`], and make
-//! the code that proposes data in the new format check [`ClusterConfig::level`] first (decision
-//! 0018).
+//! A node serves only at [`FeatureLevel::MIN`] or above, so no other code checks for a level up to
+//! that one. To add a format, raise [`FeatureLevel::MAX`], and make the code that proposes data in
+//! the new format check [`ClusterConfig::level`] first (decision 0018).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,26 +25,11 @@ pub const RELEASE_BYTES_MAX: usize = 64;
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
-    /// The level of a cluster that was never upgraded.
-    pub const FIRST: FeatureLevel = FeatureLevel(1);
-    /// Level 2 adds:
-    ///
-    /// - claims that give each push address to one user
-    /// - a record of who chose a group's id
-    /// - the deletion of a direct conversation
-    /// - the peer request that discards uploads
-    pub const SECOND: FeatureLevel = FeatureLevel(2);
-    /// Level 3 adds:
-    ///
-    /// * partial snapshots, which contain only the key ranges that a replica lacks
-    /// * the directory of connections
-    /// * the feature level in each log entry
-    /// * the operation by which a conversation wakes its entries in its members' conversation lists
-    pub const THIRD: FeatureLevel = FeatureLevel(3);
-    /// The lowest level that this build supports.
-    pub const MIN: FeatureLevel = FeatureLevel(1);
+    /// The lowest level at which this build serves. It opens the data of every lower level, but
+    /// starts no shard until the cluster has been raised to this one.
+    pub const MIN: FeatureLevel = FeatureLevel(3);
     /// The highest level that this build supports.
-    pub const MAX: FeatureLevel = FeatureLevel::THIRD;
+    pub const MAX: FeatureLevel = FeatureLevel(3);
 }
 
 impl fmt::Display for FeatureLevel {
@@ -53,7 +38,7 @@ impl fmt::Display for FeatureLevel {
     }
 }
 
-/// A cluster's feature level once it has been raised beyond the first.
+/// A cluster's feature level once it has been raised.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaisedLevel {
     /// The level.
@@ -62,7 +47,7 @@ pub struct RaisedLevel {
     pub release: String,
 }
 
-/// The cluster is at a feature level that this build does not support.
+/// The cluster is at a higher feature level than this build supports.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the cluster is at feature level {level}, but this build supports levels {min} to {max}: \
@@ -71,7 +56,7 @@ pub struct RaisedLevel {
 pub struct UnsupportedLevel {
     /// The cluster's level.
     pub level: FeatureLevel,
-    /// The lowest supported level.
+    /// The lowest level at which this build serves.
     pub min: FeatureLevel,
     /// The highest supported level.
     pub max: FeatureLevel,
@@ -82,7 +67,7 @@ pub struct UnsupportedLevel {
 impl ClusterConfig {
     /// Returns the cluster's feature level.
     pub fn level(&self) -> FeatureLevel {
-        self.raised.as_ref().map_or(FeatureLevel::FIRST, |raised| raised.level)
+        self.raised.as_ref().map_or(FeatureLevel::INITIAL, |raised| raised.level)
     }
 
     /// Returns the nodes that have not reported support for `level` in `max_levels`. Unreachable

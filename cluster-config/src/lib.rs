@@ -39,6 +39,7 @@ mod config;
 mod hook;
 mod ids;
 mod level;
+mod migration;
 mod node;
 mod placement;
 mod plan;

@@ -180,9 +180,9 @@ pub enum Setting {
     PushContent(bool),
     /// See [`Settings::leader_zone`].
     LeaderZone(Option<String>),
-    /// See [`Settings::set_profile`]; [`Policy::Anyone`] or [`Policy::Backend`]. Needs feature level 3.
+    /// See [`Settings::set_profile`]; [`Policy::Anyone`] or [`Policy::Backend`].
     SetProfile(Policy),
-    /// See [`Settings::link_previews`]. Needs feature level 3.
+    /// See [`Settings::link_previews`].
     LinkPreviews(bool),
 }
 

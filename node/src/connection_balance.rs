@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::time::Duration;
 
-use cluster_config::{ClusterConfig, FeatureLevel, NodeState};
+use cluster_config::{ClusterConfig, NodeState};
 use futures::future::join_all;
 use operator::operations::AdminBackend as _;
 use raft::NodeId;
@@ -191,10 +191,7 @@ async fn plan_moves(node: &NodeHandle, balancer: &mut Balancer) -> Vec<String> {
     // A node that is draining or cannot serve does no balancing, because it is already sending all
     // of its clients away.
     let is_active = |config: &ClusterConfig| {
-        connections > CONNECTIONS_MIN
-            && config.level() >= FeatureLevel::THIRD
-            && config.settings.rebalance
-            && progress::serves_clients(node)
+        connections > CONNECTIONS_MIN && config.settings.rebalance && progress::serves_clients(node)
     };
     let Some(config) = node.cluster_config().filter(|config| is_active(config)) else {
         *balancer = Balancer::default();

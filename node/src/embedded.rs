@@ -199,6 +199,12 @@ impl EmbeddedNode {
         self.peer_server.clone()
     }
 
+    /// Returns what the operations port reports on.
+    #[cfg(test)]
+    pub(crate) fn handle(&self) -> NodeHandle {
+        self.running.node.clone()
+    }
+
     /// Returns a handle for inspecting this node's state.
     #[must_use]
     pub fn view(&self) -> NodeView {
@@ -222,20 +228,10 @@ impl EmbeddedNode {
     /// fails. It has no backups, search or operator API.
     pub async fn run(mut self, ready: impl FnOnce(ClientGateway) + Send) -> Error {
         let serve = async {
-            let (access, meta) = match self.running.join().await {
-                Ok(joined) => joined,
+            match start_without_listener(&mut self.running).await {
+                Ok(gateway) => ready(gateway),
                 Err(error) => return error,
-            };
-            self.running.start_compaction();
-            let client_side = self.running.build_frontend(&access, &meta, Issuers::default(), None);
-            let (api_state, sessions) = match client_side {
-                Ok(client_side) => client_side,
-                Err(error) => return error,
-            };
-            let node = self.running.node.clone();
-            node.serving_state.send_replace(ServingState::Serving);
-            let router = api::router(Arc::clone(&api_state));
-            ready(ClientGateway { router, api_state, sessions, node });
+            }
             std::future::pending().await
         };
         tokio::select! {
@@ -244,6 +240,19 @@ impl EmbeddedNode {
             fatal = self.raft.wait_for_fatal_error() => Error::Fatal(fatal),
         }
     }
+}
+
+async fn start_without_listener(running: &mut RunningNode) -> Result<ClientGateway, Error> {
+    let joined = running.join().await?;
+    running.level_gate(&joined.meta).wait().await;
+    running.start_shards(&joined).await?;
+    running.start_compaction();
+    let services = running.build_client_services(&joined, Issuers::default(), None)?;
+    running.start_workers(&joined, &services);
+    let node = running.node.clone();
+    node.serving_state.send_replace(ServingState::Serving);
+    let router = api::router(Arc::clone(&services.api_state));
+    Ok(ClientGateway { router, api_state: services.api_state, sessions: services.sessions, node })
 }
 
 /// The Raft status of one group on one node.

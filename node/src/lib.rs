@@ -10,10 +10,11 @@
 //! 1. [`run()`] opens the data directory.
 //! 2. It starts the peer transport (`run/peer_setup.rs`) and the metadata group. `peer_server`
 //!    dispatches each request from a peer to the subsystem that is responsible for it.
-//! 3. It starts the shards. `run/shard_access.rs` builds the parts that read and write them, and
-//!    `run/delivery_setup.rs` connects their events to this node's sessions.
-//! 4. `run/client_setup.rs` builds the REST API, the sessions and the background services, and
-//!    starts the client listener.
+//! 3. It builds the parts that read and write the shards (`run/shard_access.rs`), the REST API and
+//!    the sessions (`run/client_setup.rs`).
+//! 4. Once the cluster is at a feature level at which this build serves, it starts the shards, the
+//!    background services and the client listener (`run/listener.rs`). `run/delivery_setup.rs`
+//!    connects the shards' events to this node's sessions.
 //! 5. Before the node stops, `run/shutdown.rs` moves leaderships and connections to other nodes.
 //!
 //! [`EmbeddedNode`] assembles the same components on a journal, tables, clock, entropy and peer
@@ -21,7 +22,8 @@
 //!
 //! # Invariants
 //!
-//! * The client listener starts only after the shards have, and storage is closed only after all
+//! * No shard or background service starts below `FeatureLevel::MIN`.
+//! * Clients are served only after the shards have started, and storage is closed only after all
 //!   writers have stopped.
 //! * If a Raft group or a long-running task fails, the process exits with the reason.
 //! * An embedded node behaves like a real one, but has no sockets, certificates or metrics.

@@ -75,6 +75,8 @@ pub(crate) struct NodeHandle {
     /// Set while the node cannot serve its clients and redirects them to other nodes. Holds the
     /// reason.
     pub(crate) obstacle: watch::Sender<Option<Obstacle>>,
+    /// Set while the node waits for its cluster's feature level to rise. Holds the reason.
+    pub(crate) level_wait: watch::Sender<Option<String>>,
     pub(crate) started_at: Instant,
     /// The machine's own wall clock, without the correction that is derived from its peers' clocks.
     pub(crate) local_clock: Arc<dyn Clock>,
@@ -99,7 +101,7 @@ pub(crate) struct NodeHandle {
     pub(crate) retention_hints: RetentionHints,
     /// The thresholds that decide when entries of conversation lists become dormant.
     pub(crate) inbox: DormancyLimits,
-    /// The backup service. Set once the node has joined.
+    /// The backup service. Set once the node has started its shards.
     pub(crate) backups: Arc<OnceLock<BackupService>>,
     /// Reloads the config file, if the node was started with one.
     pub(crate) reloader: Option<Arc<ConfigReloader>>,
@@ -137,6 +139,7 @@ impl NodeHandle {
             has_acme_names: !config.acme.names.is_empty(),
             serving_state: Arc::default(),
             obstacle: watch::Sender::new(None),
+            level_wait: watch::Sender::new(None),
             started_at: Instant::now(),
             local_clock: Arc::new(SystemClock),
             push_hints: PushHints::default(),
@@ -181,7 +184,8 @@ impl AdminBackend for NodeHandle {
     }
 
     fn cannot_serve(&self) -> Option<String> {
-        self.obstacle.borrow().map(|obstacle| obstacle.to_string())
+        let obstacle = self.obstacle.borrow().map(|obstacle| obstacle.to_string());
+        obstacle.or_else(|| self.level_wait.borrow().clone())
     }
 
     fn cluster_name(&self) -> String {

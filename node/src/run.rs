@@ -1,7 +1,7 @@
 //! The lifecycle of a node: open storage, join the cluster, serve clients, shut down. This module
 //! owns all of the node's tasks.
 //!
-//! The order is an invariant: the client listener starts only after the node's shards have, and
+//! The order is an invariant: clients are served only after the node's shards have started, and
 //! storage is closed only after all writers have stopped. If a group or a long-running task fails,
 //! the process exits with the reason.
 
@@ -10,6 +10,7 @@ mod configured;
 mod delivery_setup;
 mod error;
 mod in_memory;
+mod listener;
 mod peer_setup;
 mod shard_access;
 mod shutdown;
@@ -19,11 +20,12 @@ pub use error::Error;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use assets::{DeletedAssetListener, LocalBlobs, WeakAssetService};
-use backup::BackupService;
+use backup::{BackupService, ShardReplicas};
 use cluster_config::{ClusterConfig, Command, Fingerprint, NodeState, UnsupportedLevel};
 use control::compaction::{CompactIndex, Compactor};
 use control::identity::{self, KnownPeer};
@@ -31,10 +33,11 @@ use control::membership::{AssetInventory, BackupState, LocalBackups, MembershipC
 use control::shard_sizes::SizeReporter;
 use control::shard_supervisor::ShardSupervisor;
 use control::table_repair::TableRepair;
+use control::upgrade::LevelGate;
 use control::{boot, digest};
 use futures::future::BoxFuture;
 use operator::monitor::Monitor;
-use operator::operations::{self, MetricsHandle, OperationsState};
+use operator::operations::{self, MetricsHandle, OperationsState, ServingState};
 use raft::{FatalError, NodeId, Raft, ThreadingMode};
 use runtime::background::BackgroundRuntime;
 use runtime::blocking::blocking;
@@ -60,7 +63,8 @@ use transport::peer::NodeRejection;
 use workers::feed::FeedListener;
 use workers::push::PushServices;
 
-use self::client_setup::Frontend;
+use self::client_setup::ClientServices;
+use self::listener::ClientPort;
 use self::shard_access::ShardAccess;
 use crate::node_handle::NodeHandle;
 
@@ -276,6 +280,14 @@ pub(crate) struct RunningNode {
     pub(crate) unsupported_level: Arc<OnceLock<UnsupportedLevel>>,
 }
 
+/// What a node has once it has joined its cluster. Only the metadata group runs at that point.
+pub(crate) struct Joined {
+    pub(crate) access: ShardAccess,
+    pub(crate) meta: MetaClient,
+    /// Whether this process took part in bootstrapping the cluster.
+    bootstrapped: bool,
+}
+
 impl RunningNode {
     /// Starts the listeners, joins the cluster and serves clients. Returns only on an error or when
     /// the node stops.
@@ -286,15 +298,15 @@ impl RunningNode {
         self.tasks.spawn_finite("quarantine report", self.tasks.until_stopped(report));
         let operations_state = self.start_operations_port(metrics).await?;
         self.start_peer_transport().await?;
-        let frontend = self.start_services(operations_state).await?;
-        self.serve_clients(frontend).await
+        self.join_and_serve(operations_state, ClientPort::Sockets).await
     }
 
-    /// Joins the cluster, and starts everything that needs neither a socket nor a certificate.
-    async fn start_services(
+    /// Joins the cluster, and serves clients on `port` until the node stops.
+    async fn join_and_serve(
         &mut self,
         operations_state: OperationsState,
-    ) -> Result<Frontend, Error> {
+        port: ClientPort,
+    ) -> Result<(), Error> {
         let monitor = Monitor {
             node: Arc::clone(&operations_state.node),
             peers: self.node.peers.clone(),
@@ -302,14 +314,57 @@ impl RunningNode {
         };
         let monitor = monitor.run(self.config.clone());
         self.tasks.spawn_until_stopped("monitor", monitor);
-        let (access, meta) = self.join().await?;
-        self.start_backups_and_scrubbing(&access, &meta);
+        let joined = self.join().await?;
+        let (backups, replicas) = self.build_backups(&joined);
+        let frontend = self.build_frontend(&joined, backups.clone(), operations_state).await?;
+
+        let mut level = pin!(self.level_gate(&joined.meta).wait());
+        let address = if tokio::time::timeout(LevelGate::USUAL_WAIT, &mut level).await.is_ok() {
+            self.start_services(&joined, &frontend.services, backups, replicas).await?;
+            self.listen(port, &joined.meta, &frontend, frontend.routes()).await?
+        } else {
+            // The wait may need an operator, whose API is on the client port. So listen now, but
+            // refuse clients.
+            let has_started = Arc::new(OnceLock::new());
+            let routes = frontend.routes_for_operators_until(Arc::clone(&has_started));
+            let address = self.listen(port, &joined.meta, &frontend, routes).await?;
+            level.await;
+            self.start_services(&joined, &frontend.services, backups, replicas).await?;
+            has_started.get_or_init(|| ());
+            address
+        };
+        self.node.serving_state.send_replace(ServingState::Serving);
+        if let Some(address) = address {
+            tracing::info!(%address, "ready for clients");
+        }
+        self.stop.cancelled().await;
+        Ok(())
+    }
+
+    /// Returns the gate that must be passed before [`Self::start_shards`].
+    pub(crate) fn level_gate(&self, meta: &MetaClient) -> LevelGate {
+        let NodeHandle { id: node, peers, level_wait: reason, .. } = self.node.clone();
+        LevelGate { node, peers, meta: meta.clone(), reason }
+    }
+
+    /// Starts the shards and everything that works on them.
+    async fn start_services(
+        &mut self,
+        joined: &Joined,
+        services: &ClientServices,
+        backups: BackupService,
+        replicas: ShardReplicas,
+    ) -> Result<(), Error> {
+        self.start_shards(joined).await?;
+        self.start_backups_and_scrubbing(joined, backups, replicas);
         self.start_compaction();
         self.tasks.spawn_finite(
             "drain",
             shutdown::step_down_when_drained(self.node.clone(), self.stop.clone()),
         );
-        self.start_frontend(access, meta, operations_state).await
+        self.start_key_tasks(&joined.meta);
+        self.start_workers(joined, services);
+        Ok(())
     }
 
     /// Starts the task that compares `clock` with the clocks of the other nodes.
@@ -332,8 +387,9 @@ impl RunningNode {
         self.tasks.spawn_until_stopped("compaction", compactor.run());
     }
 
-    /// Starts the backup service, log archiving, and scrubbing of the tables and the journal.
-    fn start_backups_and_scrubbing(&mut self, access: &ShardAccess, meta: &MetaClient) {
+    /// Creates the backup service, and its access to the shards' replicas.
+    fn build_backups(&self, joined: &Joined) -> (BackupService, ShardReplicas) {
+        let Joined { access, meta, .. } = joined;
         let deps = backup::ReplicaDeps {
             no_ops: self.node.no_ops.clone(),
             node: self.node.id,
@@ -344,7 +400,7 @@ impl RunningNode {
             entropy: Arc::clone(&self.entropy),
             background: self.background.clone(),
         };
-        let replicas = backup::ShardReplicas::start(deps, &access.queries, &self.node.handlers);
+        let replicas = ShardReplicas::start(deps, &access.queries, &self.node.handlers);
         let backups = BackupService::new(backup::BackupDeps {
             replicas: replicas.clone(),
             peers: self.node.peers.clone(),
@@ -357,6 +413,17 @@ impl RunningNode {
             entropy: Arc::clone(&self.entropy),
             stop: self.stop.clone(),
         });
+        (backups, replicas)
+    }
+
+    /// Starts the backup schedule, log archiving, and scrubbing of the tables and the journal.
+    fn start_backups_and_scrubbing(
+        &mut self,
+        joined: &Joined,
+        backups: BackupService,
+        replicas: ShardReplicas,
+    ) {
+        let Joined { access, meta, .. } = joined;
         backups.register_handlers(&self.node.handlers);
         assert!(self.node.backups.set(backups.clone()).is_ok(), "a node joins only once");
         let repairs = backup::finish_repairs(meta.clone(), access.shards.clone(), backups.clone());
@@ -381,8 +448,8 @@ impl RunningNode {
         });
     }
 
-    /// Joins the cluster and starts this node's Raft groups.
-    pub(crate) async fn join(&mut self) -> Result<(ShardAccess, MetaClient), Error> {
+    /// Starts the metadata group and joins the cluster.
+    pub(crate) async fn join(&mut self) -> Result<Joined, Error> {
         let NodeHandle { raft, peers, id, .. } = self.node.clone();
         let deps = boot::MetaGroupDeps {
             raft: &raft,
@@ -411,27 +478,6 @@ impl RunningNode {
         // config assigns to it.
         assert!(self.node.cluster.set(meta.watch_config()).is_ok(), "a node joins only once");
         let access = self.build_shard_access(&cluster, meta.watch_config());
-        let lease = access.remote.lease().clone().renew(id, meta.clone());
-        self.tasks.spawn_until_stopped("membership lease", lease);
-        let delivery = self.start_delivery(&access, meta.watch_config());
-        self.start_table_repair(&access);
-        let owners = access.owners.clone();
-        let membership = self.build_membership(&access, &meta);
-        let supervisor = ShardSupervisor {
-            raft: self.node.raft.clone(),
-            tables: Arc::clone(&self.tables),
-            cache_bytes: self.config.storage.state_cache_size(runtime::memory::limit_bytes()),
-            publish: self.build_event_listeners(&access, delivery),
-            router: access.shards.router().clone(),
-            owners,
-            local: access.remote.local().clone(),
-            membership: membership.clone(),
-            stop: self.stop.clone(),
-        };
-        supervisor.start(&mut self.tasks, &self.node.handlers).await?;
-        membership.start_tasks(&mut self.tasks, bootstrapped, &self.stop);
-        self.tasks
-            .spawn_finite("announcement", announce_ready(meta.clone(), id, self.stop.clone()));
         if let Some(addresses) = identity::current(&self.config, Some(&*cluster), &self.known_peers)
         {
             let task = peer_setup::announce(
@@ -442,9 +488,37 @@ impl RunningNode {
             );
             self.tasks.spawn_finite("address announcement", self.tasks.until_stopped(task));
         }
+        Ok(Joined { access, meta, bootstrapped })
+    }
+
+    /// Starts this node's shards, and the tasks that manage their replicas.
+    pub(crate) async fn start_shards(&mut self, joined: &Joined) -> Result<(), Error> {
+        let Joined { access, meta, bootstrapped } = joined;
+        let id = self.node.id;
+        let lease = access.remote.lease().clone().renew(id, meta.clone());
+        self.tasks.spawn_until_stopped("membership lease", lease);
+        let delivery = self.start_delivery(access, meta.watch_config());
+        self.start_table_repair(access);
+        let owners = access.owners.clone();
+        let membership = self.build_membership(access, meta);
+        let supervisor = ShardSupervisor {
+            raft: self.node.raft.clone(),
+            tables: Arc::clone(&self.tables),
+            cache_bytes: self.config.storage.state_cache_size(runtime::memory::limit_bytes()),
+            publish: self.build_event_listeners(access, delivery),
+            router: access.shards.router().clone(),
+            owners,
+            local: access.remote.local().clone(),
+            membership: membership.clone(),
+            stop: self.stop.clone(),
+        };
+        supervisor.start(&mut self.tasks, &self.node.handlers).await?;
+        membership.start_tasks(&mut self.tasks, *bootstrapped, &self.stop);
+        self.tasks
+            .spawn_finite("announcement", announce_ready(meta.clone(), id, self.stop.clone()));
         self.start_replica_comparison();
-        self.start_size_reports(&access, &meta);
-        Ok((access, meta))
+        self.start_size_reports(access, meta);
+        Ok(())
     }
 
     /// Creates the membership controller, and registers its peer requests.
@@ -574,7 +648,7 @@ impl AssetInventory for ServedAssets {
 }
 
 /// Gives the membership controller access to the backup service. The `OnceLock` is empty until the
-/// node has joined its cluster.
+/// node has started its shards.
 struct ServedBackups(Arc<OnceLock<BackupService>>, LocalBlobs);
 
 impl LocalBackups for ServedBackups {

@@ -57,7 +57,7 @@ impl SystemdNotifier {
     ///
     /// It runs on the same threads as the connections, so the watchdog notices if they hang.
     pub(crate) async fn run(self, address: std::net::SocketAddr, stop: CancellationToken) {
-        self.send(&format!("READY=1\nSTATUS=Serving clients at {address}"));
+        self.send(&format!("READY=1\nSTATUS=Listening at {address}"));
         // Send two keep-alives per watchdog timeout, as sd_watchdog_enabled(3) recommends.
         let interval = self.watchdog.map(|watchdog| watchdog / 2);
         while let Some(interval) = interval {
@@ -95,7 +95,7 @@ mod tests {
             (first, last)
         });
         let (first, last) = receiver.await.expect("the receiver does not panic");
-        assert_eq!(first[0], "READY=1\nSTATUS=Serving clients at 127.0.0.1:7400");
+        assert_eq!(first[0], "READY=1\nSTATUS=Listening at 127.0.0.1:7400");
         assert_eq!(first[1..], ["WATCHDOG=1", "WATCHDOG=1"]);
         assert_eq!(last.as_deref(), Some("STOPPING=1\nSTATUS=Stopping"));
         sender.await.expect("the notifier stops with the node");

@@ -63,14 +63,14 @@ pub fn decode_audit_record(bytes: &[u8]) -> Result<AuditRecord, DecodeError> {
 #[derive(Serialize, Deserialize)]
 struct Envelope<C> {
     level: FeatureLevel,
-    /// The release that raised the cluster to this feature level. Empty at the first level.
+    /// The release that raised the cluster to this feature level. Empty if it was never raised.
     release: String,
     config: C,
 }
 
 impl<C> Envelope<C> {
     fn raised(&self) -> Option<RaisedLevel> {
-        (self.level != FeatureLevel::FIRST)
+        (self.level != FeatureLevel::INITIAL)
             .then(|| RaisedLevel { level: self.level, release: self.release.clone() })
     }
 }
@@ -83,7 +83,7 @@ pub fn encode_cluster_config(config: &ClusterConfig) -> Bytes {
 }
 
 /// Returns the feature level of an encoded cluster config, even if this build does not support that
-/// level. `None` means the first level.
+/// level. `None` means that the level was never raised.
 ///
 /// # Errors
 /// [`DecodeError`] if `bytes` is not a valid envelope.
@@ -128,9 +128,8 @@ mod tests {
     #[test]
     fn unsupported_feature_level_can_be_decoded() {
         let row = br#"{"level":77,"release":"9.1.0","config":"in no form of today","more":1}"#;
-        let raised = decode_cluster_level(row)
-            .expect("the level decodes")
-            .expect("the level is above the first");
+        let raised =
+            decode_cluster_level(row).expect("the level decodes").expect("the level was raised");
         assert_eq!((raised.level.0, raised.release.as_str()), (77, "9.1.0"));
         assert!(decode_cluster_config(row).is_err());
     }

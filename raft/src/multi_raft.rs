@@ -6,7 +6,7 @@ use std::{
     ops::Range,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        atomic::{AtomicU32, Ordering},
     },
 };
 
@@ -46,7 +46,6 @@ pub(crate) struct RaftInner {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) snapshot_permits: Arc<Semaphore>,
-    pub(crate) sends_partial_snapshots: Arc<AtomicBool>,
     /// See [`Raft::raise_entry_level`].
     pub(crate) entry_level: Arc<AtomicU32>,
     snapshot_admission: SnapshotAdmission,
@@ -104,7 +103,6 @@ impl Raft {
             network,
             clock,
             snapshot_permits: Arc::new(Semaphore::new(outbound::OUTGOING_SNAPSHOTS_MAX)),
-            sends_partial_snapshots: Arc::default(),
             entry_level: Arc::default(),
             snapshot_admission: SnapshotAdmission::default(),
             groups,
@@ -123,14 +121,6 @@ impl Raft {
     /// state.
     pub fn add_known_nodes(&self, nodes: impl IntoIterator<Item = NodeId>) {
         self.inner.known_nodes.lock().extend(nodes);
-    }
-
-    /// Enables partial snapshots: from now on, a replica is sent only the key ranges that it lacks.
-    ///
-    /// Call this only when every node supports partial snapshots, and no node can be downgraded to
-    /// a version that does not.
-    pub fn enable_partial_snapshots(&self) {
-        self.inner.sends_partial_snapshots.store(true, Ordering::Release);
     }
 
     /// From now on, writes the feature level `level` into the entries that this node proposes. All

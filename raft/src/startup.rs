@@ -159,7 +159,6 @@ fn group_network(
         group,
         network: inner.network.clone(),
         snapshot_permits: inner.snapshot_permits.clone(),
-        sends_partial_snapshots: inner.sends_partial_snapshots.clone(),
         chunk_bytes: inner.config.chunk_bytes,
         threading: inner.config.threading,
         log,

@@ -3,7 +3,6 @@
 
 mod certificates;
 mod problems;
-mod version_0_1;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -323,9 +322,8 @@ impl ClusterStatus {
     ///
     /// The reported times can be compared, because all nodes were queried within one second.
     fn excessive_clock_skew(&self) -> Option<(u64, u64, u64)> {
-        let with_time = || self.responding().filter(|node| node.now_ms > 0);
-        let ahead = with_time().max_by_key(|node| node.now_ms)?;
-        let behind = with_time().min_by_key(|node| node.now_ms)?;
+        let ahead = self.responding().max_by_key(|node| node.now_ms)?;
+        let behind = self.responding().min_by_key(|node| node.now_ms)?;
         let skew_ms = ahead.now_ms - behind.now_ms;
         (skew_ms > CLOCK_SKEW_MAX_MS).then_some((ahead.node, behind.node, skew_ms / 1000))
     }
@@ -979,15 +977,17 @@ mod tests {
     }
 
     #[test]
-    fn node_that_was_upgraded_from_0_1_alone_is_not_reported_as_partitioned() {
+    fn cluster_is_unhealthy_once_all_nodes_wait_for_the_feature_level() {
         let mut cluster = three_nodes(|_, _| PeerStatus::default());
-        for id in 1..=3 {
+        for (id, health) in [(1, Health::Degraded), (2, Health::Degraded), (3, Health::Unhealthy)] {
             let status = status_mut(&mut cluster, id);
-            status.version = if id == 3 { "0.2.0" } else { "0.1.0" }.to_owned();
-            status.nodes.iter_mut().for_each(|peer| peer.alive = (peer.id == 3) == (id == 3));
+            status.level = Some(cluster_config::FeatureLevel::MIN.0 - 1);
+            status.cannot_serve = Some("node 4 does not respond".to_owned());
+            assert_eq!((cluster.health(), cluster.reasons().len()), (health, id));
         }
-        let expected = "version 0.1 runs on nodes 1, 2, and a later one on node 3";
-        assert_eq!(descriptions(&cluster), [expected]);
+        let (description, next_step) = &cluster.reasons()[0];
+        assert_eq!(description, "node 1 serves no clients: node 4 does not respond");
+        assert_eq!(next_step, "synod upgrade status");
     }
 
     fn descriptions(cluster: &ClusterStatus) -> Vec<String> {
@@ -1127,9 +1127,7 @@ mod tests {
             let node = |(id, now_ms)| NodeStatus { now_ms, ..node(id, &[(0, 1, Some(1))], true) };
             cluster_of((1..).zip(clocks).map(node).collect(), false)
         };
-        // A time of 0 stands for a node whose release does not report its time. It does not count
-        // as clock skew.
-        assert_eq!(with([100_000, 0, 100_900]).health(), Health::Healthy);
+        assert_eq!(with([100_000, 100_400, 100_900]).health(), Health::Healthy);
         let cluster = with([100_000, 100_200, 39_000]);
         assert_eq!(cluster.health(), Health::Degraded);
         let (description, next_step) = &cluster.reasons()[0];

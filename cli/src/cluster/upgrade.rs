@@ -53,6 +53,11 @@ fn print_status(upgrade: &UpgradeStatus) {
             _ => outln!("  node {id}: unreachable"),
         }
     }
+    for node in &upgrade.nodes {
+        if let Some([min, _]) = node.supported_levels.filter(|[min, _]| upgrade.level < *min) {
+            outln!("node {} serves no clients until the cluster is at level {min}", node.node);
+        }
+    }
     let Some(next) = upgrade.next else {
         outln!("no upgrade is pending");
         return;

@@ -28,7 +28,8 @@
 //! * `table_repair` finds the Raft groups that own damaged rows, and tells them to fetch those rows
 //!   from other replicas.
 //! * `compaction` removes erased content from this node's files.
-//! * `upgrade` finds the feature levels that the nodes support.
+//! * `upgrade` finds the feature levels that the nodes support, and holds a starting node back
+//!   while its cluster is below the lowest level at which it serves.
 //! * `recover` turns a stopped survivor into a single-node cluster after a permanent quorum loss.
 //!
 //! # Invariants

@@ -20,7 +20,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_config::{ClusterConfig, FeatureLevel, GroupId, NodeId};
+use cluster_config::{ClusterConfig, GroupId, NodeId};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all, join3, ready};
 use raft::{FatalError, Raft, ThreadingMode};
@@ -107,10 +107,7 @@ impl ShardSupervisor {
 
     fn apply_config(&self, config: &ClusterConfig) {
         self.raft.add_known_nodes(config.nodes.keys().copied());
-        if config.level() >= FeatureLevel::THIRD {
-            self.raft.enable_partial_snapshots();
-            self.raft.raise_entry_level(config.level().0);
-        }
+        self.raft.raise_entry_level(config.level().0);
         self.owners.apply_config(config);
         self.local.apply_config(config);
     }

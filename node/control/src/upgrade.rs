@@ -1,15 +1,17 @@
 //! Finds out which feature levels the nodes of the cluster support during a rolling upgrade.
 
+mod gate;
 #[cfg(any(debug_assertions, feature = "planted"))]
 mod simulated_release;
 
 use std::collections::BTreeMap;
 
-use cluster_config::{ClusterConfig, FeatureLevel, NodeId};
+use cluster_config::{ClusterConfig, FeatureLevel, NodeId, NodeState};
 use futures::future::join_all;
 use runtime::upgrade::SupportedLevels;
 use shard::routing::peers::PeerClient;
 
+pub use gate::LevelGate;
 #[cfg(any(debug_assertions, feature = "planted"))]
 pub(crate) use simulated_release::propose_simulated_commands;
 
@@ -36,8 +38,19 @@ pub async fn query_supported_levels(
 }
 
 /// Returns each node's highest level, in the form that commands to the metadata group use.
-pub fn max_levels(supported: &BTreeMap<NodeId, SupportedLevels>) -> BTreeMap<NodeId, FeatureLevel> {
-    supported.iter().map(|(node, supported)| (*node, supported.max)).collect()
+///
+/// A node that is being decommissioned and does not respond counts as supporting
+/// [`FeatureLevel::MIN`]. Below that level no shard runs, so such a node could never be removed,
+/// and would keep the cluster down for ever. If it returns with an older build, it stops when it
+/// reads the new level.
+pub fn max_levels(
+    config: &ClusterConfig,
+    supported: &BTreeMap<NodeId, SupportedLevels>,
+) -> BTreeMap<NodeId, FeatureLevel> {
+    let leaving = config.nodes.iter().filter(|(_, node)| node.state == NodeState::Leaving);
+    let mut levels: BTreeMap<_, _> = leaving.map(|(id, _)| (*id, FeatureLevel::MIN)).collect();
+    levels.extend(supported.iter().map(|(node, supported)| (*node, supported.max)));
+    levels
 }
 
 /// Returns the highest level that all nodes support, or `None` unless all have reported.

@@ -99,14 +99,13 @@ impl Directory {
         let state = Mutex::new(DirectoryState::new(cluster.node()));
         let answered = watch::Sender::new(());
         let typing_order = AccountLocks::default();
-        let this =
-            Self(Arc::new(Shared { cluster, peers, sessions, state, answered, typing_order }));
-        this.follow_cluster(&mut None);
-        this
+        Self(Arc::new(Shared { cluster, peers, sessions, state, answered, typing_order }))
     }
 
-    /// Registers the RPC handlers for other nodes' updates and lookups.
-    pub fn register_requests(&self, handlers: &RpcHandlers) {
+    /// Makes this node a home of its shards' users, and registers the RPC handlers for other nodes'
+    /// updates and lookups. The handover period, in which they register their users, begins now.
+    pub fn join(&self, handlers: &RpcHandlers) {
+        self.follow_cluster(&mut None);
         let this = self.clone();
         handlers.register(move |from, update: Update| {
             let this = this.clone();

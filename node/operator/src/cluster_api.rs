@@ -37,6 +37,7 @@ use api::{ApiState, bearer_token, cors, throttle};
 use auth::rate_limits::RequestClass;
 use axum::Router;
 use axum::extract::FromRequestParts;
+use axum::http::Method;
 use axum::http::request::Parts as RequestParts;
 use axum::middleware;
 use axum::routing::{MethodRouter, delete, get, patch, post};
@@ -135,6 +136,19 @@ fn routes() -> Vec<(&'static str, &'static str, MethodRouter<Arc<AdminState>>)> 
 /// them.
 pub fn methods_and_paths() -> Vec<(&'static str, &'static str)> {
     routes().into_iter().map(|(method, path, _)| (method, path)).collect()
+}
+
+/// Returns whether a node answers this request while it waits for the cluster's feature level to
+/// rise.
+///
+/// Operators may then look at everything, sign in, and remove or replace the nodes that hold the
+/// level back. Other changes need the shards, or could write what those nodes cannot read.
+pub fn is_allowed_without_shards(method: &Method, path: &str) -> bool {
+    let Some(route) = path.strip_prefix("/v1/cluster") else { return false };
+    let sets_node_state = route.starts_with("/nodes/") && route.ends_with("/state");
+    method.is_safe()
+        || sets_node_state
+        || ["/claim", "/claims", "/join", "/join-tokens", "/upgrade"].contains(&route)
 }
 
 /// Builds the cluster API router, to be merged with the client API's.

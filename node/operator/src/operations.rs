@@ -80,8 +80,8 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn uptime(&self) -> Duration {
         Duration::ZERO
     }
-    /// Returns why the node cannot serve clients and is redirecting them to other nodes. Returns
-    /// `None` if it is not redirecting them, or if it does so because it was drained.
+    /// Returns why the node cannot serve clients and is sending them to other nodes. Returns
+    /// `None` if it is not sending them away, or if it does so because it was drained.
     fn cannot_serve(&self) -> Option<String> {
         None
     }
@@ -148,7 +148,7 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn reloader(&self) -> Option<Arc<ConfigReloader>> {
         None
     }
-    /// Returns the backup service, or `None` until the cluster config is known.
+    /// Returns the backup service, or `None` until the node has started its shards.
     fn backups(&self) -> Option<BackupService>;
     /// Returns the path of the node's identity key.
     fn key_file(&self) -> Option<&Path> {

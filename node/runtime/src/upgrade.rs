@@ -18,7 +18,7 @@ pub use simulated_release::is_simulated_command;
 /// The range of feature levels that a build supports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SupportedLevels {
-    /// The lowest supported level.
+    /// The lowest level at which it serves.
     pub min: FeatureLevel,
     /// The highest supported level.
     pub max: FeatureLevel,
@@ -38,18 +38,15 @@ impl SupportedLevels {
         }
     }
 
-    /// Checks that the cluster's feature level is in this range. `None` means that the level has
-    /// never been raised.
+    /// Checks that this build can read the data of the cluster's feature level. `None` means that
+    /// the level has never been raised.
     ///
     /// # Errors
-    /// If the level is not supported.
+    /// If the level is above this range. The data of every lower level can be read.
     pub fn ensure_supported(&self, raised: Option<&RaisedLevel>) -> Result<(), UnsupportedLevel> {
-        let level = raised.map_or(FeatureLevel::FIRST, |raised| raised.level);
-        if (self.min..=self.max).contains(&level) {
-            return Ok(());
-        }
-        let release = raised.map_or_else(String::new, |raised| raised.release.clone());
-        Err(UnsupportedLevel { level, min: self.min, max: self.max, release })
+        let Some(raised) = raised.filter(|raised| raised.level > self.max) else { return Ok(()) };
+        let release = raised.release.clone();
+        Err(UnsupportedLevel { level: raised.level, min: self.min, max: self.max, release })
     }
 }
 
@@ -91,14 +88,11 @@ mod tests {
     #[test]
     fn unsupported_level_is_refused_and_names_the_required_release() {
         let local =
-            SupportedLevels { min: FeatureLevel(2), max: FeatureLevel(3), release: "0.3.0".into() };
-        assert_eq!(local.ensure_supported(Some(&raised(2))), Ok(()));
-        assert_eq!(local.ensure_supported(Some(&raised(3))), Ok(()));
-        assert!(
-            local.ensure_supported(None).is_err(),
-            "the first level is below this build's minimum"
-        );
-        let error = local.ensure_supported(Some(&raised(4))).expect_err("the level is too new");
+            SupportedLevels { min: FeatureLevel(6), max: FeatureLevel(7), release: "9.8.0".into() };
+        for readable in [None, Some(raised(5)), Some(raised(6)), Some(raised(7))] {
+            assert_eq!(local.ensure_supported(readable.as_ref()), Ok(()));
+        }
+        let error = local.ensure_supported(Some(&raised(8))).expect_err("the level is too new");
         assert!(error.to_string().contains("run synod 9.9.0"), "{error}");
     }
 

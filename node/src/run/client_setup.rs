@@ -1,5 +1,6 @@
-//! The last step of startup: builds the REST API, the sessions and the background services on top
-//! of the shards, and starts the client listener.
+//! Builds the REST API and the sessions, and starts the background services that they rely on.
+//!
+//! Building starts nothing that touches a shard. That is left to [`RunningNode::start_workers`].
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use auth::issuers::Issuers;
 use auth::passwords::PasswordService;
 use auth::rate_limits::RateLimits;
 use auth::tokens::{self, KeySet, SigningSeed, TokenKeySource, TokenService};
-use control::identity::{AcmeRenewer, CertificateRenewer, IdentityError, TlsEndpoints};
+use backup::BackupService;
+use control::identity::IdentityError;
 use control::membership;
 use delivery::directory::Directory;
 use delivery::partial::PartialBroadcaster;
@@ -21,8 +23,8 @@ use delivery::presence::{Presence, RemotePresence, WatchService};
 use delivery::typing::TypingNotifier;
 use futures::FutureExt as _;
 use operator::cluster_api::{self, AdminState};
-use operator::operations::{OperationsState, ServingState};
-use operator::{readiness, telemetry};
+use operator::operations::OperationsState;
+use operator::readiness;
 use search::SearchCoordinator;
 use session::send::{HookClient, Policies, SendPipeline};
 use session::{NodeAddresses, SessionContext, Sessions};
@@ -32,178 +34,87 @@ use shard::meta::config_watch::ClusterConfigWatch;
 use shard::read::history::HistoryReader;
 use tokio::sync::watch;
 use transport::BrowserIdentity;
-use transport::client_listener::{self, Limits};
 use workers::cleanup::CleanupWorker;
 use workers::feed::{EventFeed, FeedTrimmer, WebhookSender};
 use workers::push::{self, Pusher, VapidKeySource};
 use workers::retention;
 
+use super::listener::Frontend;
 use super::shard_access::ShardAccess;
-use super::{Error, RunningNode, configured};
+use super::{Error, Joined, RunningNode, configured};
 use crate::revocation::disconnect_users_of_unreachable_shards;
-use crate::systemd::SystemdNotifier;
 use crate::{connection_balance, progress};
 
-/// What a client listener serves.
-pub(super) struct Frontend {
-    /// The routes of the client API and the operator API.
-    pub(super) rest: axum::Router,
-    pub(super) sessions: Sessions,
-    pub(super) api_state: Arc<ApiState>,
-    meta: MetaClient,
+/// The state of the REST API, the sessions and the services that they share.
+pub(crate) struct ClientServices {
+    pub(crate) api_state: Arc<ApiState>,
+    pub(crate) sessions: Sessions,
+    directory: Directory,
 }
 
 impl RunningNode {
-    /// Builds all routes and the sessions, and starts the services that they rely on.
-    pub(super) async fn start_frontend(
+    /// Builds all routes and the sessions.
+    pub(super) async fn build_frontend(
         &mut self,
-        access: ShardAccess,
-        meta: MetaClient,
+        joined: &Joined,
+        backups: BackupService,
         operations_state: OperationsState,
     ) -> Result<Frontend, Error> {
-        let config_rx = meta.watch_config();
-        let stop = self.stop.clone();
-        let vapid_task = push::ensure_vapid_key(self.node.raft.clone(), config_rx, stop);
-        self.tasks.spawn_finite("VAPID key", vapid_task);
         let issuers = configured::load_issuers(&self.config.auth).await?;
         self.tasks.spawn_finite("issuer keys", issuers.clone().refresh_keys(self.stop.clone()));
         let objects = configured::open_object_store(&self.config).await?;
-        let (api_state, sessions) = self.build_frontend(&access, &meta, issuers, objects)?;
-        self.start_token_key_retirement(meta.clone());
-        let peers = self.node.peers.clone();
-        let raft = self.node.raft.clone();
-        let backups = self.node.backups.get().cloned().expect("set before clients are served");
+        let services = self.build_client_services(joined, issuers, objects)?;
         let readiness = readiness::router(Arc::clone(&operations_state.node));
         let admin_state = Arc::new(AdminState {
-            api: Arc::clone(&api_state),
+            api: Arc::clone(&services.api_state),
             tables: Arc::clone(&self.tables),
-            meta: meta.clone(),
-            peers,
-            raft,
+            meta: joined.meta.clone(),
+            peers: self.node.peers.clone(),
+            raft: self.node.raft.clone(),
             backups,
             trace: self.node.trace.clone(),
             operations: operations_state,
         });
         cluster_api::serve_peers(&self.node.handlers, &admin_state);
-        let rest = api::router(Arc::clone(&api_state))
+        let rest = api::router(Arc::clone(&services.api_state))
             .layer(axum::Extension(api::ExtraPaths(crate::admin_openapi)))
             .merge(cluster_api::router(admin_state));
-        let rest = rest.merge(readiness);
-        Ok(Frontend { rest, sessions, api_state, meta })
+        Ok(Frontend { rest: rest.merge(readiness), services })
     }
 
-    /// Serves clients until the node stops.
-    pub(super) async fn serve_clients(&mut self, frontend: Frontend) -> Result<(), Error> {
-        let Frontend { rest, sessions, api_state, meta } = frontend;
-        let tls = &self.config.tls;
-        let identity = configured::load_client_identity(&self.config).await?;
-        let identities = TlsEndpoints {
-            tls: Arc::new(tls.clone()),
-            peers: self.node.peers.clone(),
-            clients: identity.clone(),
-            browsers: api_state.web_transport.identity.clone(),
-            certificates: self.node.certificates.clone(),
-        };
-        let settings = self.config.acme.clone();
-        let clock = Arc::clone(&self.clock);
-        let acme = AcmeRenewer { settings, meta: meta.clone(), clock };
-        self.tasks.spawn_finite("public certificates", acme.run(self.stop.clone()));
-        self.start_trace_export();
-        let config = self.config.clone();
-        let clock = Arc::clone(&self.clock);
-        let renewer =
-            CertificateRenewer { config, meta: meta.clone(), clock, endpoints: identities };
-        self.tasks.spawn_critical("certificates", renewer.run(self.stop.clone()));
-        let config = client_listener::Config {
-            listen: self.config.listen.client,
-            plain_listen: self.config.listen.plain,
-            tls: identity,
-            browser_identity: api_state.web_transport.identity.clone(),
-            limits: self.connection_limits(),
-            proxies: self.config.listen.proxies().map_err(Error::Config)?,
-            meters: Some(api_state.limits.budgets.clone()),
-            background_runtime: self.background.handle(),
-        };
-        let listener =
-            client_listener::serve(config, rest, sessions.connection_handler(), self.stop.clone())
-                .await?;
-        self.node.serving_state.send_replace(ServingState::Serving);
-        tracing::info!(address = %listener.address(), "ready for clients");
-        let notify = SystemdNotifier::from_environment();
-        self.tasks.spawn_critical("watchdog", notify.run(listener.address(), self.stop.clone()));
-        // Track the listener as a task, so that shutdown waits until all connections have been
-        // notified and released.
-        self.tasks.spawn_critical("client listener", listener.stopped());
-        self.stop.cancelled().await;
-        Ok(())
-    }
-
-    /// Returns the configured connection limits, reduced to what the open file limit allows.
-    pub(super) fn connection_limits(&self) -> Limits {
-        let listen = &self.config.listen;
-        let connections_max = listen.connections_max.min(self.descriptors.connections);
-        if connections_max < listen.connections_max {
-            tracing::warn!(
-                connections_max,
-                configured = listen.connections_max,
-                "the limit of open files reduces listen.connections_max; raise the hard limit \
-                 (LimitNOFILE, `ulimit -Hn`) to serve more clients"
-            );
-        }
-        let defaults = Limits::default();
-        // After a restart, all clients reconnect at once. Make the burst limit on handshakes large
-        // enough for one address to open each of its connections twice.
-        let reconnects = listen.connections_per_address_max.saturating_mul(2);
-        let reconnects = u32::try_from(reconnects).unwrap_or(u32::MAX);
-        Limits {
-            connections_max,
-            connections_per_address_max: listen.connections_per_address_max,
-            handshakes_per_second: listen.handshakes_per_second,
-            handshake_burst: defaults.handshake_burst.max(reconnects),
-            ..defaults
-        }
-    }
-
-    /// Starts the task that retires signing keys once all of their tokens have expired.
-    fn start_token_key_retirement(&mut self, meta: MetaClient) {
-        let retire = tokens::retire_expired_keys(meta, Arc::clone(&self.clock));
+    /// Starts the tasks that create the key for Web Push, and retire signing keys once all of their
+    /// tokens have expired.
+    pub(super) fn start_key_tasks(&mut self, meta: &MetaClient) {
+        let stop = self.stop.clone();
+        let vapid_task = push::ensure_vapid_key(self.node.raft.clone(), meta.watch_config(), stop);
+        self.tasks.spawn_finite("VAPID key", vapid_task);
+        let retire = tokens::retire_expired_keys(meta.clone(), Arc::clone(&self.clock));
         self.tasks.spawn_until_stopped("token keys", retire);
     }
 
-    /// Starts exporting traces, if a collector is configured.
-    fn start_trace_export(&mut self) {
-        let settings = self.config.telemetry.clone();
-        let node = self.config.node;
-        let cluster = self.config.cluster.id.clone();
-        let trace = self.node.trace.clone();
-        let clock = Arc::clone(&self.clock);
-        let stop = self.stop.clone();
-        let task = telemetry::export(settings, node, cluster, trace, clock, stop);
-        self.tasks.spawn_finite("traces", task);
-    }
-
-    /// Builds the REST API's state and the sessions, and starts the services that they rely on.
+    /// Builds the REST API's state and the sessions.
     ///
     /// # Errors
     /// If the certificate for browsers cannot be generated.
-    pub(crate) fn build_frontend(
+    pub(crate) fn build_client_services(
         &mut self,
-        access: &ShardAccess,
-        meta: &MetaClient,
+        joined: &Joined,
         issuers: Issuers,
         objects: Option<ObjectStoreClient>,
-    ) -> Result<(Arc<ApiState>, Sessions), Error> {
+    ) -> Result<ClientServices, Error> {
+        let Joined { access, meta, .. } = joined;
         let config_rx = meta.watch_config();
         let browsers =
             BrowserIdentity::generate(self.clock.now().0).map_err(IdentityError::from)?;
         let keys = self.watch_token_keys(config_rx.clone());
-        let assets = self.start_assets(access, objects);
+        let assets = self.build_assets(access, objects);
         let tokens = TokenService::new(Arc::new(ClusterTokenKeys(keys)));
-        let directory = self.start_directory(access);
-        let context = self.session_context(access, assets, tokens, issuers, directory, &config_rx);
+        let registry = self.node.session_registry.clone();
+        let directory = Directory::new(access.cluster.clone(), self.node.peers.clone(), registry);
+        let context =
+            self.session_context(access, assets, tokens, issuers, directory.clone(), &config_rx);
         let context = Arc::new(context);
         let api_state = Arc::new(self.api_state(&context, &access.cluster, browsers, meta));
-        api_state.feed.register_waits(&access.queries);
         if let Some(reloader) = &self.node.reloader {
             let limits = Arc::downgrade(&context.limits);
             reloader.on_limits_change(move |rates| {
@@ -212,6 +123,21 @@ impl RunningNode {
                 }
             });
         }
+        let other_addresses = self.watch_redirect_addresses(config_rx);
+        let drain_period = self.drain_period.subscribe();
+        let wake_batcher = self.node.wake_batcher.clone();
+        let stop = self.stop.clone();
+        let sessions = Sessions::new(context, wake_batcher, other_addresses, drain_period, stop);
+        Ok(ClientServices { api_state, sessions, directory })
+    }
+
+    /// Starts the background services, and lets other nodes call them. The shards must have started.
+    pub(crate) fn start_workers(&mut self, joined: &Joined, services: &ClientServices) {
+        let Joined { access, meta, .. } = joined;
+        let ClientServices { api_state, sessions, directory } = services;
+        self.start_assets(&api_state.assets);
+        self.start_directory(access, directory);
+        api_state.feed.register_waits(&access.queries);
         if let Some(search) = &self.search {
             search.register_requests(
                 &self.node.handlers,
@@ -219,29 +145,23 @@ impl RunningNode {
                 self.background.clone(),
             );
         }
-        self.start_pusher(&api_state);
-        self.start_cleanup(&api_state);
-        self.start_feed_tasks(&api_state);
-        self.start_retention(&api_state);
-        self.start_dormancy(&api_state);
+        self.start_pusher(api_state);
+        self.start_cleanup(api_state);
+        self.start_feed_tasks(api_state);
+        self.start_retention(api_state);
+        self.start_dormancy(api_state);
         self.tasks
-            .spawn_critical("presence", context.presence.clone().run_refresh(self.stop.clone()));
+            .spawn_critical("presence", api_state.presence.clone().run_refresh(self.stop.clone()));
         progress::register_requests(&self.node);
         let drain_period = Arc::clone(&self.drain_period);
-        let monitor = progress::monitor(self.node.clone(), config_rx.clone(), drain_period);
+        let monitor = progress::monitor(self.node.clone(), meta.watch_config(), drain_period);
         self.tasks.spawn_finite("progress", self.tasks.until_stopped(monitor));
         let revocation =
-            disconnect_users_of_unreachable_shards(self.node.clone(), context.router.clone());
+            disconnect_users_of_unreachable_shards(self.node.clone(), api_state.router.clone());
         self.tasks.spawn_until_stopped("revocation", revocation);
-        let other_addresses = self.watch_redirect_addresses(config_rx.clone());
-        let drain_period = self.drain_period.subscribe();
-        let wake_batcher = self.node.wake_batcher.clone();
-        let stop = self.stop.clone();
-        let sessions = Sessions::new(context, wake_batcher, other_addresses, drain_period, stop);
-        let resets = close_on_new_history(sessions.clone(), config_rx);
+        let resets = close_on_new_history(sessions.clone(), meta.watch_config());
         self.tasks.spawn_finite("history epoch", self.tasks.until_stopped(resets));
-        self.start_connection_balance(&sessions);
-        Ok((api_state, sessions))
+        self.start_connection_balance(sessions);
     }
 
     /// Starts balancing the client connections between this node and the others, unless that is
@@ -384,13 +304,12 @@ impl RunningNode {
         }
     }
 
-    /// Creates the asset service and starts its sweep and grant revocation tasks.
-    fn start_assets(
-        &mut self,
+    fn build_assets(
+        &self,
         access: &ShardAccess,
         objects: Option<ObjectStoreClient>,
     ) -> AssetService {
-        let assets = AssetService::new(assets::AssetDeps {
+        AssetService::new(assets::AssetDeps {
             node: self.config.node,
             local: self.assets.clone(),
             peers: self.node.peers.clone(),
@@ -402,13 +321,16 @@ impl RunningNode {
             settings: self.config.assets.clone(),
             descriptors: self.descriptors,
             stop: self.stop.clone(),
-        });
+        })
+    }
+
+    /// Starts the asset service's sweep and grant revocation tasks.
+    fn start_assets(&mut self, assets: &AssetService) {
         assets.register_requests(&self.node.handlers);
         assert!(self.uploads.set(assets.downgrade()).is_ok(), "a node starts serving only once");
         self.spawn_background("asset sweep", self.tasks.until_stopped(assets.clone().run_sweep()));
         let revocation = self.tasks.until_stopped(assets.clone().run_revocation());
         self.spawn_background("asset grant revocation", revocation);
-        assets
     }
 
     /// Starts sending push notifications for the shards that this node leads.
@@ -451,10 +373,8 @@ impl RunningNode {
 
     /// Starts this node's part of the directory that records on which nodes each user is connected.
     /// Also starts the presence watch lists, which rely on the directory.
-    fn start_directory(&mut self, access: &ShardAccess) -> Directory {
-        let sessions = self.node.session_registry.clone();
-        let directory = Directory::new(access.cluster.clone(), self.node.peers.clone(), sessions);
-        directory.register_requests(&self.node.handlers);
+    fn start_directory(&mut self, access: &ShardAccess, directory: &Directory) {
+        directory.join(&self.node.handlers);
         // The directory does not run on the low-priority background runtime, because new
         // connections wait for it to register them.
         self.tasks.spawn_until_stopped("directory", directory.clone().run());
@@ -465,7 +385,6 @@ impl RunningNode {
             clock: Arc::clone(&self.clock),
         };
         self.spawn_background("watches", self.tasks.until_stopped(watches.run()));
-        directory
     }
 
     /// Starts cleaning up after deleted users and ended devices in the shards that this node leads.

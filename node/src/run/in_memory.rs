@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use control::identity;
-use operator::operations::{self, MetricsHandle, OperationsState, ServingState};
+use operator::operations::{self, MetricsHandle, OperationsState};
 use raft::NodeId;
 use search::Search;
 use shard::routing::peer_network::PeerNetwork;
 use tokio_util::sync::CancellationToken;
-use transport::client_listener::serve_in_memory;
 
 use super::configured::load_push_services;
+use super::listener::ClientPort;
 use super::{Error, RunningNode, stored_cluster_config};
 use crate::embedded::HttpEnvironment;
 
@@ -56,19 +56,6 @@ impl RunningNode {
         let server = operations::serve(environment.operations, state.clone(), self.stop.clone());
         self.tasks.spawn_critical("operations port", server);
 
-        let frontend = self.start_services(state).await?;
-        let server = serve_in_memory(
-            environment.clients,
-            self.connection_limits(),
-            self.config.listen.proxies().map_err(Error::Config)?,
-            frontend.api_state.limits.budgets.clone(),
-            frontend.rest,
-            frontend.sessions.connection_handler(),
-            self.stop.clone(),
-        );
-        self.tasks.spawn_critical("client listener", server);
-        self.node.serving_state.send_replace(ServingState::Serving);
-        self.stop.cancelled().await;
-        Ok(())
+        self.join_and_serve(state, ClientPort::Memory(environment.clients)).await
     }
 }

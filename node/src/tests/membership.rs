@@ -31,14 +31,15 @@ use tokio_util::sync::CancellationToken;
 use transport::peer::{Lane, LivenessEvent, PeerError, PeerHandler};
 
 use crate::embedded::{ClientGateway, EmbeddedNode, Environment, NodeView};
+use crate::node_handle::NodeHandle;
 
 /// How long to wait for a condition, in virtual time. Far longer than it should take.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The in-memory network. A disconnected node can neither send nor receive.
 #[derive(Default)]
-struct TestNetwork {
-    handlers: Mutex<BTreeMap<u64, Arc<dyn PeerHandler>>>,
+pub(super) struct TestNetwork {
+    pub(super) handlers: Mutex<BTreeMap<u64, Arc<dyn PeerHandler>>>,
     disconnected: Mutex<BTreeSet<u64>>,
     liveness_senders: Mutex<BTreeMap<u64, broadcast::Sender<LivenessEvent>>>,
 }
@@ -49,7 +50,7 @@ impl TestNetwork {
         one == other || !disconnected.contains(&one) && !disconnected.contains(&other)
     }
 
-    fn set_connected(&self, node: u64, alive: bool) {
+    pub(super) fn set_connected(&self, node: u64, alive: bool) {
         if alive {
             self.disconnected.lock().remove(&node);
         } else {
@@ -131,7 +132,8 @@ impl PeerNetwork for TestTransport {
 
 /// A static cluster of the nodes `1..=count`, with four shards of three voters each.
 pub(crate) struct TestCluster {
-    network: Arc<TestNetwork>,
+    pub(super) network: Arc<TestNetwork>,
+    pub(super) handles: BTreeMap<u64, NodeHandle>,
     pub(crate) views: BTreeMap<u64, NodeView>,
     /// Each node's tables.
     pub(crate) tables: BTreeMap<u64, MemoryTables>,
@@ -184,6 +186,7 @@ impl TestCluster {
     pub(crate) fn new(schedule: DigestSchedule) -> Self {
         Self {
             network: Arc::default(),
+            handles: BTreeMap::new(),
             views: BTreeMap::new(),
             tables: BTreeMap::new(),
             blobs: BTreeMap::new(),
@@ -195,7 +198,7 @@ impl TestCluster {
         }
     }
 
-    async fn wait_until_serving(&self, count: u64) {
+    pub(super) async fn wait_until_serving(&self, count: u64) {
         let all_serving = |nodes: &Self| nodes.gateways.lock().len() == count as usize;
         self.eventually("all nodes are serving", all_serving).await;
     }
@@ -232,11 +235,12 @@ impl TestCluster {
         let embedded = EmbeddedNode::open(config, environment, self.stop.child_token());
         let embedded = embedded.expect("the settings are valid");
         self.network.handlers.lock().insert(node, embedded.peer_handler());
+        self.handles.insert(node, embedded.handle());
         self.views.insert(node, embedded.view());
         embedded
     }
 
-    fn start(&mut self, node: u64, count: u64) {
+    pub(super) fn start(&mut self, node: u64, count: u64) {
         let embedded = self.open(node, count);
         let gateways = Arc::clone(&self.gateways);
         let exit_errors = Arc::clone(&self.exit_errors);

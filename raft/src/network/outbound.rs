@@ -3,7 +3,7 @@
 //! Timeouts are enforced here. Requests to a node that is known to be down fail immediately and are
 //! retried with exponential backoff, which is reset when the failure detector sees the node again.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::Arc;
 use std::{future::Future, io, time::Duration};
 
 use bytes::Bytes;
@@ -52,7 +52,6 @@ pub(crate) struct GroupNetwork {
     pub(crate) network: Arc<dyn Network>,
     /// Limits concurrent outgoing snapshots. Shared by all groups of the node.
     pub(crate) snapshot_permits: Arc<Semaphore>,
-    pub(crate) sends_partial_snapshots: Arc<AtomicBool>,
     pub(crate) chunk_bytes: usize,
     pub(crate) threading: ThreadingMode,
     pub(crate) log: Arc<SharedLogState>,

@@ -22,7 +22,6 @@
 //! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -70,8 +69,7 @@ impl GroupNetwork {
         header: &mut SnapshotHeader,
         mut rows: Box<dyn RowReader>,
     ) -> Result<SnapshotChunks, Error> {
-        let is_enabled = self.sends_partial_snapshots.load(Ordering::Acquire);
-        let Some(pending) = is_enabled.then(|| rows.take_checkpoint()).flatten() else {
+        let Some(pending) = rows.take_checkpoint() else {
             return Ok(read_chunks(rows, self.chunk_bytes, self.threading));
         };
         let checkpoint = run_blocking(self.threading, || Ok(pending.wait()?)).await?;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_types::cluster::{ConnectionDirection, NodeStatus, PeerStatus};
+use cluster_config::FeatureLevel;
 use common::output::{format_seconds, join_ids};
 
-use super::version_0_1::runs_0_1;
 use super::{ClusterStatus, Health, HealthProblem};
 
 /// A backup is too old after this many scheduled intervals.
@@ -24,10 +24,15 @@ pub(super) fn name_all<T: ToString>(noun: &str, ids: &BTreeSet<T>) -> String {
     format!("{noun}{} {}", if ids.len() == 1 { "" } else { "s" }, join_ids(&ids))
 }
 
+/// Returns whether `node` serves nobody because its cluster's feature level is too low.
+fn waits_for_level(node: &NodeStatus) -> bool {
+    node.cannot_serve.is_some() && node.level.is_some_and(|level| level < FeatureLevel::MIN.0)
+}
+
 impl ClusterStatus {
     /// Returns the problems, ordered so that causes come before their effects.
     pub(super) fn partial_failures(&self) -> Vec<HealthProblem> {
-        let mut problems = Vec::from_iter(self.incompatible_versions());
+        let mut problems = self.level_waits();
         let certificates = self.expiring_certificates().into_iter();
         problems.extend(certificates.filter(|problem| problem.health != Health::Healthy));
         problems.extend(self.dns_failures());
@@ -41,7 +46,7 @@ impl ClusterStatus {
                 let next_step = "check the disk and the file system of its data directory";
                 problems.push(degraded(description, next_step.to_owned()));
             }
-            if let Some(reason) = &node.cannot_serve {
+            if let Some(reason) = node.cannot_serve.as_ref().filter(|_| !waits_for_level(node)) {
                 problems
                     .push(degraded(format!("node {id} sends its clients away: {reason}"), show));
             }
@@ -64,6 +69,18 @@ impl ClusterStatus {
                 .map(|description| degraded(description, "synod rebalance status".to_owned())),
         );
         problems
+    }
+
+    /// Finds the nodes that wait for the feature level to rise. The cluster is down if all do.
+    fn level_waits(&self) -> Vec<HealthProblem> {
+        let is_down = self.responding().all(waits_for_level);
+        let health = if is_down { Health::Unhealthy } else { Health::Degraded };
+        let describe = |node: &NodeStatus| {
+            let reason = node.cannot_serve.as_deref().unwrap_or_default();
+            let description = format!("node {} serves no clients: {reason}", node.node);
+            HealthProblem { health, description, next_step: "synod upgrade status".to_owned() }
+        };
+        self.responding().filter(|node| waits_for_level(node)).map(describe).collect()
     }
 
     /// Returns warnings, each as a description and a next step. A warning does not affect the
@@ -167,9 +184,6 @@ impl ClusterStatus {
     /// A fully isolated node reports all other nodes as unreachable. Its report about a node that
     /// still reaches some peer is ignored, so that the healthy node is not blamed for the
     /// partition.
-    ///
-    /// A lack of traffic between version 0.1 and a later version is reported by
-    /// [`Self::incompatible_versions`] instead.
     fn partitions(&self) -> impl Iterator<Item = HealthProblem> {
         let reaches_any =
             |node: &NodeStatus| node.nodes.iter().any(|other| other.id != node.node && other.alive);
@@ -178,7 +192,6 @@ impl ClusterStatus {
                 let is_silent = peer.id == target.node && !peer.alive && peer.blocked.is_none();
                 is_silent
                     && peer.dns_failure.is_none()
-                    && runs_0_1(node) == runs_0_1(target)
                     && (reaches_any(node) || !reaches_any(target))
             });
             let reporters: BTreeSet<u64> = reports.map(|(node, _)| node.node).collect();

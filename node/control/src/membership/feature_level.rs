@@ -76,7 +76,7 @@ impl MembershipController {
         let common = upgrade::max_common_level(config, &supported);
         let Some(to) = timer.observe(config.level(), common, grace, Instant::now()) else { return };
         let release = SupportedLevels::local().release;
-        let highest = upgrade::max_levels(&supported);
+        let highest = upgrade::max_levels(config, &supported);
         let command =
             Command::RaiseLevel { from: config.level(), to, release, max_levels: highest };
         match self.propose(&command).await {
@@ -103,7 +103,8 @@ mod tests {
 
     use super::*;
 
-    const TWO: Option<FeatureLevel> = Some(FeatureLevel(2));
+    const CURRENT: FeatureLevel = FeatureLevel(7);
+    const NEXT: Option<FeatureLevel> = Some(FeatureLevel(8));
 
     #[test]
     fn level_rises_after_all_nodes_support_it_for_the_grace_period() {
@@ -111,16 +112,16 @@ mod tests {
         let start = Instant::now();
         let mut observe = |common, after| {
             timer.observe(
-                FeatureLevel::FIRST,
+                CURRENT,
                 common,
                 ROLLBACK_GRACE_PERIOD,
                 start + ROLLBACK_GRACE_PERIOD.mul_f64(after),
             )
         };
-        assert_eq!(observe(Some(FeatureLevel::FIRST), 0.0), None);
-        assert_eq!(observe(TWO, 0.5), None);
-        assert_eq!(observe(TWO, 1.4), None, "the grace period has not passed");
-        assert_eq!(observe(TWO, 1.5), TWO);
+        assert_eq!(observe(Some(CURRENT), 0.0), None);
+        assert_eq!(observe(NEXT, 0.5), None);
+        assert_eq!(observe(NEXT, 1.4), None, "the grace period has not passed");
+        assert_eq!(observe(NEXT, 1.5), NEXT);
     }
 
     #[test]
@@ -129,22 +130,22 @@ mod tests {
         let start = Instant::now();
         let mut observe = |common, after| {
             timer.observe(
-                FeatureLevel::FIRST,
+                CURRENT,
                 common,
                 ROLLBACK_GRACE_PERIOD,
                 start + ROLLBACK_GRACE_PERIOD.mul_f64(after),
             )
         };
-        assert_eq!(observe(TWO, 0.0), None);
+        assert_eq!(observe(NEXT, 0.0), None);
         assert_eq!(observe(None, 0.9), None);
-        assert_eq!(observe(TWO, 1.0), None);
+        assert_eq!(observe(NEXT, 1.0), None);
         assert_eq!(
-            observe(Some(FeatureLevel(3)), 1.9),
+            observe(Some(FeatureLevel(9)), 1.9),
             None,
             "a different level restarts the timer"
         );
-        assert_eq!(observe(Some(FeatureLevel(3)), 2.8), None);
-        assert_eq!(observe(Some(FeatureLevel(3)), 2.9), Some(FeatureLevel(3)));
+        assert_eq!(observe(Some(FeatureLevel(9)), 2.8), None);
+        assert_eq!(observe(Some(FeatureLevel(9)), 2.9), Some(FeatureLevel(9)));
     }
 
     #[test]
@@ -152,17 +153,17 @@ mod tests {
         let first = r#"{"cluster":"c","epoch":1,"nodes":{},"voters":[1],"settings":{},"keys":[],
             "shards":{}}"#;
         let mut config: ClusterConfig = serde_json::from_str(first).expect("a cluster");
-        assert!(can_auto_raise(&config, FeatureLevel(2)));
+        assert!(can_auto_raise(&config, FeatureLevel(8)));
         config.settings.change(Setting::UpgradeAutomatic(false));
-        assert!(!can_auto_raise(&config, FeatureLevel(2)));
+        assert!(!can_auto_raise(&config, FeatureLevel(8)));
     }
 
     #[test]
     fn new_cluster_raises_its_level_without_a_grace_period() {
         let now = Instant::now();
-        let next = GraceTimer::default().observe(FeatureLevel::FIRST, TWO, Duration::ZERO, now);
-        assert_eq!(next, TWO);
-        let above = GraceTimer::default().observe(FeatureLevel(2), TWO, Duration::ZERO, now);
+        let next = GraceTimer::default().observe(CURRENT, NEXT, Duration::ZERO, now);
+        assert_eq!(next, NEXT);
+        let above = GraceTimer::default().observe(FeatureLevel(8), NEXT, Duration::ZERO, now);
         assert_eq!(above, None, "the cluster is already at that level");
     }
 }

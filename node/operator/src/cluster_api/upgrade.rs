@@ -52,7 +52,7 @@ pub(super) async fn raise_level(
     let local = SupportedLevels::local();
     let config = latest_config(&admin).await?;
     let supported = query_supported_levels(&admin, &config).await;
-    let max_levels = upgrade::max_levels(&supported);
+    let max_levels = upgrade::max_levels(&config, &supported);
     let to = match request.level {
         // Default to the highest level that any node supports, not just this node. Suppose that
         // only some nodes are upgraded, and this node is not. With its own highest level as the
@@ -94,7 +94,7 @@ fn upgrade_status(
     let highest = supported.values().map(|supported| supported.max).max().unwrap_or(level);
     let next = (highest > level).then_some(highest);
     let waits_for =
-        next.map(|next| config.nodes_not_supporting(next, &upgrade::max_levels(supported)));
+        next.map(|next| config.nodes_not_supporting(next, &upgrade::max_levels(config, supported)));
     let nodes = config.nodes.keys().map(|node| {
         let levels = supported.get(node);
         NodeLevels {
