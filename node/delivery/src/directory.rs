@@ -25,14 +25,13 @@
 mod protocol;
 mod signals;
 mod state;
-mod version_0_2;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use chat::UserId;
-use cluster_config::{ClusterConfig, FeatureLevel};
+use cluster_config::ClusterConfig;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use futures::{FutureExt as _, join};
@@ -90,7 +89,6 @@ struct Shared {
 /// Registers the RPC handlers for the requests that need only this node's sessions.
 pub fn register_session_requests(handlers: &RpcHandlers, sessions: &SessionRegistry) {
     signals::register_requests(handlers, sessions);
-    version_0_2::register_requests(handlers, sessions);
 }
 
 impl Directory {
@@ -127,15 +125,7 @@ impl Directory {
                 self.read_sessions();
             }
         };
-        let run_links = async {
-            tokio::select! {
-                biased;
-                () = self.wait_for_feature_level() => {}
-                () = version_0_2::poll_watched_users(&self) => {}
-            }
-            self.run_links().await;
-        };
-        join!(register_sessions, run_links);
+        join!(register_sessions, self.run_links());
     }
 
     /// Starts or stops watching each of `users`. The flag is `true` to start and `false` to stop.
@@ -178,22 +168,12 @@ impl Directory {
         }
     }
 
-    async fn wait_for_feature_level(&self) {
-        while self.0.cluster.level() < FeatureLevel::THIRD {
-            sleep(TICK).await;
-        }
-    }
-
-    /// Updates the directory's state from the cluster. Does nothing while a node of version 0.2 may
-    /// be running.
+    /// Updates the directory's state from the cluster.
     ///
     /// If the cluster config differs from `known`, the function first sets the new shard placement.
     /// It then passes the current time and the liveness of each peer to the state.
     fn follow_cluster(&self, known: &mut Option<Arc<ClusterConfig>>) {
         let config = self.0.cluster.config();
-        if config.level() < FeatureLevel::THIRD {
-            return;
-        }
         let now = Instant::now();
         let mut state = self.0.state.lock();
         if known.as_ref().is_none_or(|known| !Arc::ptr_eq(known, &config)) {
@@ -322,9 +302,7 @@ impl Directory {
     /// Returns each other node on which any of `recipients` is connected, together with the
     /// recipients who are connected there.
     async fn nodes_of(&self, recipients: Vec<UserId>) -> BTreeMap<NodeId, Vec<UserId>> {
-        let Some(by_home) = self.0.state.lock().group_by_home(&recipients) else {
-            return version_0_2::all_nodes(self, &recipients);
-        };
+        let by_home = self.0.state.lock().group_by_home(&recipients);
         let lookups = by_home.iter().map(|(home, users)| self.locate(*home, users));
         let answers = futures::future::join_all(Vec::from_iter(lookups)).await;
         let mut by_node: BTreeMap<NodeId, Vec<UserId>> = BTreeMap::new();
@@ -358,11 +336,7 @@ impl RemotePresence for Directory {
         let this = self.clone();
         let user = user.clone();
         Box::pin(async move {
-            let query = if this.0.state.lock().has_placement() {
-                this.is_online_elsewhere(&user, foreground_only).left_future()
-            } else {
-                version_0_2::any_online(&this, &user, foreground_only).right_future()
-            };
+            let query = this.is_online_elsewhere(&user, foreground_only);
             timeout(PRESENCE_TIMEOUT, query).await.unwrap_or(false)
         })
     }

@@ -205,12 +205,8 @@ impl DirectoryState {
         }
     }
 
-    pub(super) fn watched_users(&self) -> Vec<UserId> {
-        self.slots.iter().flat_map(|slot| &slot.watched).cloned().collect()
-    }
-
     /// Passes the presence of a watched user to the watch lists.
-    pub(super) fn report(&mut self, user: UserId, is_online: bool) {
+    fn report(&mut self, user: UserId, is_online: bool) {
         self.received_changes.insert(user, is_online);
         self.changed.notify_one();
     }
@@ -253,20 +249,15 @@ impl DirectoryState {
         (homes.iter().copied().filter(may_answer).collect(), homes.len() / 2 + 1)
     }
 
-    /// Groups `users` by the home that this node should ask where they are connected. Returns
-    /// `None` if the placement of the shards is not known yet.
-    pub(super) fn group_by_home(&self, users: &[UserId]) -> Option<BTreeMap<NodeId, Vec<UserId>>> {
+    /// Groups `users` by the home that this node should ask where they are connected.
+    pub(super) fn group_by_home(&self, users: &[UserId]) -> BTreeMap<NodeId, Vec<UserId>> {
         let mut by_home: BTreeMap<NodeId, Vec<UserId>> = BTreeMap::new();
         for user in users {
             if let Some(home) = self.slot_of(user).chosen_home {
                 by_home.entry(home).or_default().push(user.clone());
             }
         }
-        self.has_placement().then_some(by_home)
-    }
-
-    pub(super) fn has_placement(&self) -> bool {
-        !self.links.is_empty()
+        by_home
     }
 
     pub(super) fn has_link(&self, node: NodeId) -> bool {

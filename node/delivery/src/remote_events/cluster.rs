@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use cluster_config::{FeatureLevel, Slot};
+use cluster_config::Slot;
 use futures::future::BoxFuture;
 use raft::{GroupId, NodeId, Raft};
 use shard::meta::config_watch::ClusterConfigWatch;
@@ -31,8 +31,6 @@ pub struct Placement {
 pub trait Topology: Send + Sync + 'static {
     /// Returns where the shards are now.
     fn placement(&self) -> Placement;
-    /// Returns whether nodes of version 0.2 may still run.
-    fn may_have_old_nodes(&self) -> bool;
     /// Returns the shard that has `slot`, if this node knows the cluster's shards.
     fn shard_of(&self, slot: u16) -> Option<GroupId>;
     /// Returns whether this node's replica of `group` can reach a leader and a quorum.
@@ -87,10 +85,6 @@ impl Topology for ClusterTopology {
             .shard_groups()
             .any(|group| config.serving_replicas(group).len() < config.nodes.len());
         Placement { local, remote, is_partial }
-    }
-
-    fn may_have_old_nodes(&self) -> bool {
-        self.config.borrow().as_ref().is_none_or(|config| config.level() < FeatureLevel::THIRD)
     }
 
     fn shard_of(&self, slot: u16) -> Option<GroupId> {

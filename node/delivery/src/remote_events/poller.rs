@@ -71,12 +71,6 @@ struct Subscription {
     id: u64,
     version: u64,
     groups: Vec<GroupId>,
-    /// Whether the source may run version 0.2.
-    ///
-    /// That version does not send the log index of each event, so the gateway cannot truncate a
-    /// response at a given index (see the module docs). Instead, every new session has to wait for
-    /// a poll of this source.
-    uses_0_2_protocol: bool,
     unsent_users: UserChanges,
     /// The connects and disconnects of users that were sent to the source since the last answered
     /// poll. They are repeated in every poll until a poll is answered.
@@ -101,7 +95,6 @@ struct Subscription {
 struct PendingPoll {
     response: PollFuture,
     may_wait: bool,
-    changes_users: bool,
     /// Whether the poll had space for all users who had connected or disconnected.
     has_all_users: bool,
     /// For each shard, a log index that every later query is certain to see
@@ -193,11 +186,7 @@ impl RemoteEventPoller {
                 by_source.entry(node).or_default().push(*group);
             }
         }
-        let uses_0_2_protocol =
-            self.topology.may_have_old_nodes() || planted::bug(planted::Bug::ReadBeforeSubscribe);
-        subscriptions.retain(|node, it| {
-            by_source.contains_key(node) && it.uses_0_2_protocol == uses_0_2_protocol
-        });
+        subscriptions.retain(|node, _| by_source.contains_key(node));
         // Set this flag before calling `track_users`. Then each session either is among a new
         // subscription's initial users, or sees the flag and waits in `subscribe`.
         self.feed.0.has_sources.store(!by_source.is_empty(), Ordering::SeqCst);
@@ -206,7 +195,6 @@ impl RemoteEventPoller {
                 id: self.entropy.next_u64(),
                 version: 0,
                 groups: Vec::new(),
-                uses_0_2_protocol,
                 unsent_users: self.sessions.track_users(),
                 unconfirmed_changes: BTreeMap::new(),
                 has_initial_users: false,
@@ -229,9 +217,7 @@ impl RemoteEventPoller {
         for (slot, waiter) in requests.subscribers {
             let shard = self.topology.shard_of(slot);
             for subscription in subscriptions.values_mut() {
-                if subscription.uses_0_2_protocol
-                    || shard.is_some_and(|it| subscription.groups.contains(&it))
-                {
+                if shard.is_some_and(|it| subscription.groups.contains(&it)) {
                     subscription.waiters.push(Arc::clone(&waiter));
                     subscription.abandon_long_poll();
                 }
@@ -272,29 +258,20 @@ impl RemoteEventPoller {
         let is_awaited = std::mem::take(&mut subscription.is_urgent)
             || !waiters.is_empty()
             || !subscription.delayed_waiters.is_empty();
-        let may_wait = asks_for_events
-            && !is_awaited
-            && (user_changes.is_empty() || !subscription.uses_0_2_protocol);
+        let may_wait = asks_for_events && !is_awaited;
         let poll = Poll {
             subscription: subscription.id,
             version: subscription.version,
             user_changes,
             shards,
             may_wait,
-            applies_changes_first: !subscription.uses_0_2_protocol,
+            applies_changes_first: true,
         };
-        subscription.version += u64::from(!subscription.uses_0_2_protocol);
-        let changes_users = poll.changes_users();
+        subscription.version += 1;
         let timeout = if may_wait { POLL_TIMEOUT + CHECKPOINT_INTERVAL } else { POLL_TIMEOUT };
         let response = self.topology.poll(node, poll, timeout);
-        subscription.in_flight = Some(PendingPoll {
-            response,
-            may_wait,
-            changes_users,
-            has_all_users,
-            min_indexes,
-            waiters,
-        });
+        subscription.in_flight =
+            Some(PendingPoll { response, may_wait, has_all_users, min_indexes, waiters });
     }
 
     fn handle_response(
@@ -316,8 +293,7 @@ impl RemoteEventPoller {
                 self.topology.observe(GroupId(update.group), &progress.slots, progress.index);
             }
         }
-        let predates_a_user =
-            !subscription.uses_0_2_protocol && subscription.unsent_users.has_new_user();
+        let predates_a_user = subscription.unsent_users.has_new_user();
         for ShardUpdate { group, after, progress, is_stale } in updates {
             let group = GroupId(group);
             if (is_stale && !planted::bug(planted::Bug::StalledSourceKept)) || progress.is_none() {
@@ -327,13 +303,12 @@ impl RemoteEventPoller {
                 subscription.groups.retain(|other| *other != group);
                 continue;
             };
-            if predates_a_user {
+            if predates_a_user && !planted::bug(planted::Bug::ReadBeforeSubscribe) {
                 let already_read = poll.min_indexes.get(&group).copied().unwrap_or(0);
                 subscription.is_urgent |= progress.truncate(already_read);
             }
             self.apply(group, after, progress);
         }
-        subscription.version += u64::from(subscription.uses_0_2_protocol && poll.changes_users);
         subscription.unconfirmed_changes.clear();
         subscription.has_initial_users |= poll.has_all_users;
         if poll.has_all_users {

@@ -41,20 +41,10 @@ pub struct Poll {
     /// Whether this is a long poll, for which the source may delay its response until there is an
     /// event.
     pub(super) may_wait: bool,
-    /// Whether the source applies `user_changes` before it selects events. This is set from feature
-    /// level 3 on.
-    ///
-    /// If it is not set, the source applies the changes afterwards, as version 0.2 does. In that
-    /// protocol, a poll with user changes is not allowed to wait for events, and `version` counts
-    /// only the polls with user changes.
+    /// Always set, and never read: a source applies `user_changes` before it selects events. The
+    /// previous release does so only if it is asked to.
     #[serde(default)]
     pub(super) applies_changes_first: bool,
-}
-
-impl Poll {
-    pub(super) fn changes_users(&self) -> bool {
-        self.version == 0 || !self.user_changes.is_empty()
-    }
 }
 
 impl PeerRequest for Poll {
@@ -85,8 +75,7 @@ pub(super) struct Progress {
     /// The events since the old checkpoint. `None` reports a gap: the source does not have all of
     /// those events.
     pub(super) events: Option<Vec<RemoteEvent>>,
-    /// The log index of each event. Empty if the node that answered the poll runs version 0.2.
-    #[serde(default)]
+    /// The log index of each event.
     pub(super) event_indexes: Vec<u64>,
 }
 

@@ -71,7 +71,7 @@ impl RemoteEventSource {
         mut poll: Poll,
     ) -> Option<Vec<ShardUpdate>> {
         let subscriber = self.find_subscriber(from, &poll)?;
-        if poll.applies_changes_first {
+        {
             let mut subscriber = subscriber.lock();
             if subscriber.subscription == poll.subscription && subscriber.version <= poll.version {
                 subscriber.version = poll.version;
@@ -100,10 +100,6 @@ impl RemoteEventSource {
                 let is_due = scanned >= SCANNED_EVENTS_MAX || Instant::now() >= deadline;
                 if !poll.may_wait || is_due || updates.iter().any(has_news) {
                     self.mark_stale(&mut subscriber, &mut updates);
-                    if !poll.applies_changes_first {
-                        subscriber.version += u64::from(poll.changes_users());
-                        subscriber.apply_user_changes(&mut poll);
-                    }
                     return Some(updates);
                 }
             }

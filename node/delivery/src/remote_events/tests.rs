@@ -37,7 +37,6 @@ struct FakeTopology {
     /// While set, polls are answered but the responses are lost.
     loses_responses: AtomicBool,
     is_isolated: AtomicBool,
-    has_old_nodes: AtomicBool,
     /// Whether the users' own shard is different from the shard that is polled.
     are_users_local: AtomicBool,
     polls: AtomicUsize,
@@ -47,10 +46,6 @@ struct FakeTopology {
 impl Topology for Arc<FakeTopology> {
     fn placement(&self) -> Placement {
         self.placement.lock().clone()
-    }
-
-    fn may_have_old_nodes(&self) -> bool {
-        self.has_old_nodes.load(Ordering::SeqCst)
     }
 
     fn shard_of(&self, slot: u16) -> Option<GroupId> {
@@ -191,27 +186,6 @@ async fn expect(mailbox: &Mailbox, indexes: &[u64], gap: Option<Range<u16>>) {
     assert_eq!(actual, Vec::from_iter(indexes.iter().copied().map(conversation)));
     assert_eq!(mailbox.take_lagging_slots(), Vec::from_iter(gap));
     assert_eq!(mailbox.take_lag(), None);
-}
-
-#[tokio::test(start_paused = true)]
-async fn source_of_version_0_2_is_awaited_even_if_it_lacks_the_users_shard() {
-    let fixture = Fixture::start().await;
-    fixture.topology.has_old_nodes.store(true, Ordering::SeqCst);
-    fixture.topology.are_users_local.store(true, Ordering::SeqCst);
-    sleep(SETTLE).await;
-    fixture.apply_on_both("alice", &[11]);
-    let alice = fixture.connect("alice").await;
-    assert_eq!(fixture.topology.min_index(SHARD), 11);
-    fixture.apply_on_both("alice", &[12]);
-    fixture.apply_on_both("bob", &[13]);
-    expect(&alice, &[12], None).await;
-    assert_eq!(fixture.checkpoints(), [(1, 13)].into());
-
-    fixture.topology.has_old_nodes.store(false, Ordering::SeqCst);
-    fixture.apply_on_both("alice", &[14]);
-    expect(&alice, &[14], None).await;
-    fixture.apply_on_both("alice", &[15]);
-    expect(&alice, &[15], None).await;
 }
 
 #[tokio::test(start_paused = true)]
