@@ -8,7 +8,7 @@
 //! The next release is simulated. It is this build with two additions: one more field in remote
 //! queries and in their answers, and one more feature level, at which it writes a new format.
 //! `cargo xtask upgrade` passes a build of changed sources in `SYNOD_NEXT_BINARY`. If
-//! `SYNOD_OTHER_BINARY` names the binary of an earlier release (later than 0.1), the test instead
+//! `SYNOD_OTHER_BINARY` names the binary of the previous release, the test instead
 //! upgrades from that release to this build.
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]

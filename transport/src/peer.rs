@@ -32,7 +32,6 @@ mod partition;
 mod registry;
 mod resolver;
 mod service;
-mod version_0_1;
 
 pub use detector::Direction;
 pub use error::{
@@ -44,7 +43,6 @@ pub use health::NodeHealth;
 pub use identity::PeerIdentity;
 pub use incarnation::{Incarnation, IncarnationError};
 pub use resolver::FallbackAddress;
-pub use version_0_1::UPGRADE_FROM_0_1;
 
 /// A class of peer traffic. Each lane has its own connection and flow control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

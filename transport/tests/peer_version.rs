@@ -1,17 +1,16 @@
-//! Tests what happens when a node meets a node of Synod 0.1, which has version 1 of the gRPC
-//! service. Both sides must learn how to upgrade.
+//! Tests what happens when a node meets a node that has another version of the gRPC service.
 
 use proto::peer::Batch;
 use tonic::service::Routes;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity, Server, ServerTlsConfig};
 use tonic_prost::ProstCodec;
-use transport::peer::{PeerConnectionError, UPGRADE_FROM_0_1};
+use transport::peer::PeerConnectionError;
 
 use crate::nodes::{CLUSTER, Options, eventually, new_ca, start};
 
 #[tokio::test]
-async fn node_of_version_0_1_is_refused_in_both_directions() {
+async fn node_with_another_service_version_is_refused_in_both_directions() {
     let ca = new_ca();
     let node = start(&ca, 1, Options::default()).await;
     let issued = ca.issue_peer_certificate(CLUSTER, 2).expect("the name is usable");
@@ -39,6 +38,6 @@ async fn node_of_version_0_1_is_refused_in_both_directions() {
     let request = tonic::Request::new(futures::stream::iter([Batch::default()]));
     let path = "/synod.peer.v1.Peer/Raft".parse().expect("a valid path");
     let refused = client.streaming(request, path, ProstCodec::<Batch, Batch>::default()).await;
-    assert_eq!(refused.expect_err("the lane does not open").message(), UPGRADE_FROM_0_1);
+    assert_eq!(refused.expect_err("the lane does not open").code(), tonic::Code::Unimplemented);
     assert!(!node.transport.is_alive(2));
 }

@@ -70,10 +70,6 @@ async fn send_refused_requests(cluster: &Cluster) {
         let response = cluster.api(2).call("POST /v1/cluster/join", body).await;
         assert_refused(&response, 400, "invalid_request");
     }
-    let mut of_version_0_1 = join_request();
-    of_version_0_1["maxLevel"] = json!(1);
-    let (_, problem) = cluster.api(2).call("POST /v1/cluster/join", of_version_0_1).await;
-    assert!(problem["detail"].to_string().contains("synod backup verify"), "{problem}");
     let short = json!({ "secret": SECRET, "name": "eve", "token": "short" });
     let response = cluster.api(2).call("POST /v1/cluster/claim", short).await;
     assert_refused(&response, 400, "invalid_request");

@@ -41,8 +41,7 @@ pub async fn websocket(
     websocket_with_keepalive(tls, address, encoding, bearer, KeepAlive::Fast).await
 }
 
-/// Like [`websocket`], with a choice of how often the idle connection is pinged. A node of version
-/// 0.2 ignores the choice, and pings every 2 s.
+/// Like [`websocket`], with a choice of how often the idle connection is pinged.
 ///
 /// # Errors
 /// See [`DialError`].

@@ -5,7 +5,7 @@
 
 pub use crate::error::{Certainty, Retry};
 
-use super::{IncarnationError, UPGRADE_FROM_0_1};
+use super::IncarnationError;
 
 /// Error codes produced by the transport itself. Handlers define their own in addition.
 pub mod code {
@@ -119,7 +119,10 @@ pub enum PeerConnectionError {
     #[error("the peer stopped responding")]
     Unresponsive,
     /// The peer lacks this version of the gRPC service.
-    #[error("the peer runs version 0.1. {UPGRADE_FROM_0_1}")]
+    #[error(
+        "the peer runs a release that cannot be in one cluster with this one; stop all nodes, and \
+         start the newer release on all of them"
+    )]
     IncompatibleVersion,
     /// The peer rejected this node.
     #[error(transparent)]

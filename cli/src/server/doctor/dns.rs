@@ -81,7 +81,7 @@ fn configured_names(config: &Config) -> Vec<HostName> {
 
 fn peer_names(mut peers: BTreeMap<u64, SavedPeer>, running: Option<&NodeStatus>) -> Vec<HostName> {
     // Also use the peers that the running node reports. The saved list of peers may be unavailable:
-    // the user may not be allowed to read it, and version 0.2 does not write one.
+    // the user may not be allowed to read it.
     if let Some(status) = running {
         for peer in status.nodes.iter().filter(|peer| peer.id != status.node) {
             let address = peer.peer.clone();

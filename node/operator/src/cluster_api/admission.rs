@@ -25,7 +25,6 @@ use control::identity::{
 };
 use proto::{Problem, ProblemCode};
 use transport::ca::{CertificateAuthority, PublicKey, Validity};
-use transport::peer::UPGRADE_FROM_0_1;
 
 use super::placement::latest_config;
 use super::{AdminState, Operator};
@@ -65,14 +64,6 @@ pub(super) async fn join(
             "must have at most {HOST_NAMES_MAX} entries, none ending in `{PEER_NAME_SUFFIX}`"
         );
         return Err(invalid_field("names", problem).into());
-    }
-    // A node that supports only the first feature level runs version 0.1.
-    if request.max_level == cluster_config::FeatureLevel::FIRST {
-        let detail = format!(
-            "the joining node runs version 0.1: install the cluster's version on it. \
-             {UPGRADE_FROM_0_1}"
-        );
-        return Err(Problem::new(ProblemCode::ClusterRefused, detail).into());
     }
     let is_known = |config: &ClusterConfig| {
         let presented = sha256_fingerprint(&secret);
