@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use chat::{Command, ConversationHead, ConversationId, Member, UserCommand, UserId};
-use cluster_config::FeatureLevel;
 use proto::Problem;
 use serde::{Deserialize, Serialize};
 use shard::read::history::may_see_membership;
@@ -15,14 +14,6 @@ use super::{ApiState, problems};
 pub use shard::routing::proposals::require_accepted;
 
 impl ApiState {
-    /// Fails if the cluster has not reached the feature level `level`. The error names the refused
-    /// feature as `what`.
-    ///
-    /// The cluster reaches a level only once every node runs a version that supports it.
-    pub(crate) fn require_level(&self, level: FeatureLevel, what: &str) -> Result<(), Problem> {
-        self.pipeline.require_level(level, what)
-    }
-
     /// Proposes a command to a user's shard.
     pub async fn propose_to_user(
         &self,

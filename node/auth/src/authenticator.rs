@@ -16,12 +16,10 @@ use chat::{
     AccountOrigin, AccountState, InstallationId, Outcome, Refusal, Timestamp, UndatedToken,
     UserCommand, UserId,
 };
-use cluster_config::FeatureLevel;
 use parking_lot::Mutex;
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
 use runtime::clock::Clock;
-use shard::meta::cluster_view::ClusterView;
 use shard::names::NameRegistry;
 use shard::read::conversation_lists::ConversationLists;
 use shard::read::profiles::{Profile, ProfileCache, Profiles};
@@ -101,7 +99,6 @@ pub struct Authenticator {
     pub names: NameRegistry,
     /// The source of wall time.
     pub clock: Arc<dyn Clock>,
-    cluster: ClusterView,
     /// When a refused token was last logged, and why it was refused.
     last_logged_refusal: Mutex<Option<(Instant, String)>>,
 }
@@ -112,7 +109,6 @@ impl Authenticator {
         tokens: TokenService,
         issuers: Issuers,
         shards: Shards,
-        cluster: ClusterView,
         profile_cache: ProfileCache,
         clock: Arc<dyn Clock>,
     ) -> Self {
@@ -121,17 +117,7 @@ impl Authenticator {
         let profiles = Profiles::new(shards.clone(), profile_cache);
         let lists = Arc::new(lists);
         let last_logged_refusal = Mutex::default();
-        Self {
-            tokens,
-            issuers,
-            shards,
-            profiles,
-            lists,
-            names,
-            clock,
-            cluster,
-            last_logged_refusal,
-        }
+        Self { tokens, issuers, shards, profiles, lists, names, clock, last_logged_refusal }
     }
 
     /// Verifies `token`. If the token names a trusted issuer, it is verified against that issuer's
@@ -152,10 +138,6 @@ impl Authenticator {
             return Err(Problem::new(ProblemCode::Unauthenticated, detail));
         }
         let now = self.clock.now();
-        // Ignore `installation` below feature level 3. Nodes of version 0.2 may still be running,
-        // and they derive the device id without it. A client must get the same device id on every
-        // node.
-        let installation = installation.filter(|_| self.cluster.level() >= FeatureLevel::THIRD);
         let verified = match self.issuers.verify_or_fetch(now, token, installation).await {
             Some(Ok(mut external)) => {
                 if let Some(undated) = external.undated {
@@ -200,9 +182,6 @@ impl Authenticator {
         external: &ExternalToken,
         token: UndatedToken,
     ) -> Result<Timestamp, Problem> {
-        if self.cluster.level() < FeatureLevel::THIRD {
-            return Ok(Timestamp(0));
-        }
         let user = &external.identity.user;
         if let Some(at) = self.profiles.find_cached(user, |it| it.undated_tokens.issued_at(token)) {
             return Ok(at);

@@ -63,7 +63,6 @@ pub(crate) struct DevicePosition {
     /// The last change that the device confirmed, or 0 if it never confirmed one.
     pub(crate) confirmed_change: ChangeNumber,
     /// See [`chat::Member::marked_unread`].
-    #[serde(default)]
     pub(crate) is_marked_unread: bool,
 }
 

@@ -22,6 +22,7 @@
 
 mod hook;
 mod managed_blocks;
+mod migration;
 mod mls_validation;
 mod outcome;
 mod policy;
@@ -37,7 +38,6 @@ use chat::{
     AssetId, ChangeMessage, Command, ConversationHead, ConversationId, MessageOp, Outcome,
     Permission, Permissions, SendMessage, Seq, UserCommand, UserId,
 };
-use cluster_config::FeatureLevel;
 use proto::text::check_graphemes;
 use proto::{Destination, Problem, ProblemCode};
 use runtime::clock::Entropy;
@@ -120,14 +120,8 @@ impl SendPipeline {
         // The router would also refuse an oversized command, but only after the hook has been
         // called and the assets have been granted. Refuse it before that work is done.
         proposal.command.check_size()?;
-        if let Some(feature) = feature_of_level_3(&proposal.command) {
-            self.require_level(FeatureLevel::THIRD, feature)?;
-        }
         if let Err(problem) = check_text(&proposal.command) {
-            // The text is invalid, but version 0.1 may have accepted and stored an earlier attempt
-            // of this message. In that case, the retry must be answered as a duplicate rather than
-            // refused.
-            Box::pin(self.refuse_unless_duplicate(proposal, problem)).await?;
+            Box::pin(migration::refuse_invalid_text(self, proposal, problem)).await?;
         }
         if let Command::Confirm { user, read: true, hidden, .. } = &mut proposal.command {
             *hidden = self.profiles.hides_read(user, over_connection).await?;
@@ -158,20 +152,6 @@ impl SendPipeline {
             message.body.thread = Some(Box::pin(self.thread_root(id, message, thread)).await?);
         }
         Ok(())
-    }
-
-    /// Refuses the feature that `what` names until every node runs a version that supports it.
-    ///
-    /// # Errors
-    /// `not_allowed`, if the cluster's feature level is below `level`.
-    pub fn require_level(&self, level: FeatureLevel, what: &str) -> Result<(), Problem> {
-        if self.policies.level() >= level {
-            return Ok(());
-        }
-        let detail = format!(
-            "{what} needs feature level {level}; upgrade every node, and run `synod upgrade finish`"
-        );
-        Err(Problem::new(ProblemCode::NotAllowed, detail))
     }
 
     /// Returns the first message of the thread that contains the message `thread`. Threads do not
@@ -402,33 +382,12 @@ impl SendPipeline {
         match (proposal.new_direct_peer, proposal.command) {
             (Some(receiver), Command::Send(message)) => {
                 let lists = Arc::clone(&self.lists);
-                let is_unsolicited = is_unsolicited(&message, &receiver);
-                let adder = (is_unsolicited && self.policies.level() >= FeatureLevel::THIRD)
+                let adder = is_unsolicited(&message, &receiver)
                     .then(|| chat::Adder::new(&message.sender, false));
-                Box::pin(await_and_add_to_lists(
-                    lists,
-                    message.sender,
-                    receiver,
-                    is_unsolicited,
-                    adder,
-                    routed,
-                ))
+                Box::pin(await_and_add_to_lists(lists, message.sender, receiver, adder, routed))
             }
             _ => routed,
         }
-    }
-}
-
-/// Returns the name of a feature in `command` that a replica of version 0.2 could not apply, if
-/// there is one.
-fn feature_of_level_3(command: &Command) -> Option<&'static str> {
-    match command {
-        Command::Send(message) if message.body.mention_all => Some("mentionAll"),
-        Command::Send(message) if message.body.link_preview.is_some() => Some("linkPreview"),
-        Command::Change(ChangeMessage { op: MessageOp::Pin(_), .. }) => Some("pinning a message"),
-        Command::ClearHistory { .. } => Some("deleting the history for oneself"),
-        Command::MarkUnread { .. } => Some("marking a conversation as unread"),
-        _ => None,
     }
 }
 
@@ -492,7 +451,6 @@ async fn await_and_add_to_lists(
     lists: Arc<ConversationLists>,
     sender: UserId,
     receiver: UserId,
-    is_unsolicited: bool,
     adder: Option<chat::Adder>,
     routed: OutcomeFuture,
 ) -> Result<Outcome, RouteError> {
@@ -507,14 +465,9 @@ async fn await_and_add_to_lists(
             return result;
         }
         lists.remember_direct(id);
-        // Decide whether the message counts against the receiver's limit on new conversations.
-        // Retries of one message must not use up that limit.
-        //
-        // Without an `adder`, the message counts only if it was newly accepted, which excludes
-        // retries. With an `adder`, the receiver's list counts only the command that actually
-        // creates the list entry, so retries need no special handling here.
-        let counts = adder.is_some() || matches!(result, Ok(Outcome::Accepted(_)));
-        lists.add_direct_to_lists(sender, receiver, is_unsolicited && counts, adder).await;
+        // With an `adder`, the message counts against the receiver's limit on new conversations. The
+        // list counts only the command that creates its entry, so retries do not use up that limit.
+        lists.add_direct_to_lists(sender, receiver, adder.is_some(), adder).await;
     }
     result
 }

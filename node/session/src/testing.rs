@@ -54,7 +54,6 @@ pub fn session_context(
         tokens,
         Issuers::default(),
         shards.clone(),
-        fake.cluster_view(),
         profile_cache,
         clock.clone(),
     );

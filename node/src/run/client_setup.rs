@@ -192,15 +192,8 @@ impl RunningNode {
         let clock = Arc::clone(&self.clock);
         let other_nodes: Arc<dyn RemotePresence> = Arc::new(directory);
         let profile_cache = session_registry.profile_cache().clone();
-        let cluster = access.cluster.clone();
-        let authenticator = Authenticator::new(
-            tokens,
-            issuers,
-            shards.clone(),
-            cluster,
-            profile_cache,
-            clock.clone(),
-        );
+        let authenticator =
+            Authenticator::new(tokens, issuers, shards.clone(), profile_cache, clock.clone());
         let presence = Presence::new(
             session_registry.clone(),
             Arc::clone(&other_nodes),

@@ -20,7 +20,6 @@ use chat::{
     AccountState, CanonicalId, CleanupCommand, Command, ConversationId, ConversationKind, Outcome,
     Refusal, UserCommand, UserId,
 };
-use cluster_config::FeatureLevel;
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
 use shard::read::history::Consistency;
@@ -151,7 +150,6 @@ pub(crate) async fn delete_conversation(
             Command::DeleteGroup { by: group.into() }
         }
         ConversationKind::Direct { low, high } => {
-            state.require_level(FeatureLevel::SECOND, "deleting a direct conversation")?;
             state.audit(&backend, format!("delete the conversation of {low} and {high}")).await?;
             Command::Cleanup(CleanupCommand::DeleteDirect)
         }

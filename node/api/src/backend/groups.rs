@@ -19,7 +19,6 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use chat::{Command, ConversationId, ConversationKind, GroupId, Refusal, UserId};
-use cluster_config::FeatureLevel;
 use proto::Problem;
 use serde::{Deserialize, Serialize};
 use shard::read::history::batch::{KeyRead, read_keys};
@@ -57,10 +56,7 @@ pub(crate) async fn list(
     ApiQuery(TagQuery { tag }): ApiQuery<TagQuery>,
 ) -> Result<Json<GroupPage>, ApiError> {
     let kind = match tag {
-        Some(tag) => {
-            state.require_level(FeatureLevel::THIRD, "a tag")?;
-            IdKind::TaggedGroup(parse_tag("tag", &tag)?)
-        }
+        Some(tag) => IdKind::TaggedGroup(parse_tag("tag", &tag)?),
         None => IdKind::Group,
     };
     let (ids, next) = IdSearch::new(kind, query)?.find_page(&state.shards).await?;
@@ -307,7 +303,6 @@ impl ApiState {
         let found = found.into_iter().flatten().next().ok_or(Refusal::NoSuchConversation)?;
         match command {
             Command::UpdateGroup { settings, .. } if *settings != Default::default() => {
-                self.require_level(FeatureLevel::THIRD, "a group's permissions, tags or avatar")?;
                 check_settings(settings, found.managed, found.kind == GroupKind::Channel)?;
             }
             Command::SetRole { role: chat::Role::Owner, .. } if found.managed => {

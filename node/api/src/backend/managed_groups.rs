@@ -14,7 +14,6 @@ use chat::{
     Command, ConversationId, GroupSettings, HistoryVisibility, Permission, Permissions, Posting,
     TAGS_MAX, Tag, UserId,
 };
-use cluster_config::FeatureLevel;
 use proto::Problem;
 
 use crate::caller::Backend;
@@ -49,7 +48,6 @@ pub(crate) async fn create(
     backend: Backend,
     ApiJson(request): ApiJson<CreateManagedGroupRequest>,
 ) -> Result<(StatusCode, Json<GroupIds>), ApiError> {
-    state.require_level(FeatureLevel::THIRD, "a managed group")?;
     let group = match &request.group_id {
         Some(id) => parse_group_id("groupId", id)?,
         None => state.generate_group_id(),

@@ -169,7 +169,7 @@ pub(crate) async fn list(
 pub(super) enum IdKind {
     User,
     Group,
-    /// The groups that have this tag. Searching by tag needs feature level 3.
+    /// The groups that have this tag.
     TaggedGroup(chat::Tag),
 }
 

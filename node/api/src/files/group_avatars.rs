@@ -13,7 +13,6 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use chat::{Command, ConversationId, GroupSettings, UserId, avatar_digest};
-use cluster_config::FeatureLevel;
 use proto::Problem;
 
 use super::avatars::{read_image, respond_with_image};
@@ -176,7 +175,6 @@ impl ApiState {
         group: &str,
         image: Vec<u8>,
     ) -> Result<(), Problem> {
-        self.require_level(FeatureLevel::THIRD, "a group's avatar")?;
         let id = ConversationId::group(&parse_group_id("group", group)?);
         let command = update(caller.user.clone(), image);
         self.pipeline.check_management(caller, id, &command).await?;

@@ -10,7 +10,6 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use chat::limits::BLOCKS_MAX;
 use chat::{BlockListEntry, CleanupCommand, Command, ConversationId, Refusal, UserCommand, UserId};
-use cluster_config::FeatureLevel;
 use futures::future::join_all;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
@@ -123,7 +122,7 @@ impl ApiState {
         let listed =
             self.propose_to_user(&by, &UserCommand::ListBlock { other: user.clone(), entry }).await;
         commit_info(&listed.map_err(|_| problems::from_route(&RouteError::Unknown))?.outcome)?;
-        if blocked && self.cluster.level() >= FeatureLevel::THIRD {
+        if blocked {
             self.leave_unused_groups(&by, &user).await;
         }
         Ok(StatusCode::NO_CONTENT)

@@ -16,7 +16,6 @@ use chat::limits::NAME_BYTES_MAX;
 use chat::{
     ConversationId, ConversationKind, ListTarget, NotificationLevel, Permissions, Timestamp, UserId,
 };
-use cluster_config::FeatureLevel;
 use proto::{Destination, Problem, ProblemCode};
 use shard::read::conversation_lists::{
     ConversationSummary, LastMessage, ListEntry, ListFilter, ListToken, NameMatcher, PageRequest,
@@ -71,9 +70,6 @@ pub(crate) async fn list(
     let tag = tag.map(|tag| parse_tag("tag", &tag)).transpose()?;
     let filter = ListFilter { pinned, archived, unread, encrypted, tag };
     let name = q.filter(|q| !q.trim().is_empty()).map(|q| parse_name_search(&q)).transpose()?;
-    if name.is_some() {
-        state.require_level(FeatureLevel::THIRD, "a search by name")?;
-    }
     let config = state.cluster.config();
     let owner = TokenOwner::new(config.cluster.as_str(), config.history_epoch, user);
     let is_changes = since.is_some();

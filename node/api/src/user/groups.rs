@@ -19,7 +19,6 @@ use chat::{
     Command, ConversationId, ConversationKind, CustomData, Departure, GroupId, GroupOrigin,
     GroupSettings, HistoryVisibility, Permission, Role, UserId,
 };
-use cluster_config::FeatureLevel;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use shard::read::conversation_lists::UnsolicitedMembers;
@@ -88,7 +87,6 @@ pub(crate) async fn create(
     let unsolicited = state.check_group_rate(id, &caller, &members, channel.is_some()).await?;
     let all_members = members.iter().chain([&caller.user]).cloned().collect();
     let is_chosen = request.group_id.is_some() && !caller.is_backend();
-    let records_origin = state.cluster.level() >= FeatureLevel::SECOND;
     let command = Command::CreateGroup {
         group: group.clone(),
         name: name.clone(),
@@ -98,7 +96,7 @@ pub(crate) async fn create(
         passive: !caller.is_backend(),
         custom,
         channel,
-        origin: (is_chosen && records_origin).then_some(GroupOrigin::User),
+        origin: is_chosen.then_some(GroupOrigin::User),
         settings: GroupSettings::default(),
     };
     state.pipeline.check_management(&caller, id, &command).await?;
@@ -427,9 +425,6 @@ impl ApiState {
             return Ok(UnsolicitedMembers::default());
         }
         let users = self.lists.check_group_rate(id, &caller.user, members).await?;
-        if self.cluster.level() < FeatureLevel::THIRD {
-            return Ok(UnsolicitedMembers { users, adder: None });
-        }
         let added = Vec::from_iter(users.iter().cloned());
         self.lists.check_share_of_adder(id, &caller.user, is_channel, &added).await?;
         let adder = chat::Adder::new(&caller.user, is_channel);

@@ -11,7 +11,6 @@ use chat::{
     Command, ConversationId, ConversationKind, ListFlag, ListTarget, NotificationLevel, Outcome,
     Refusal, Seq, UserCommand, UserId,
 };
-use cluster_config::FeatureLevel;
 use proto::{Problem, ProblemCode};
 use session::send::Proposal;
 use shard::read::conversation_lists::NewEntry;
@@ -44,11 +43,7 @@ pub(crate) async fn set_notifications(
     PathParam(id): PathParam,
     ApiJson(request): ApiJson<SetNotificationsRequest>,
 ) -> Result<StatusCode, ApiError> {
-    let level = request.level.into();
-    if level == NotificationLevel::Mentions {
-        state.require_level(FeatureLevel::THIRD, "the level `mentions`")?;
-    }
-    state.set_notifications(&caller.user, &id, level).await
+    state.set_notifications(&caller.user, &id, request.level.into()).await
 }
 
 /// Mark a conversation as unread.

@@ -119,13 +119,6 @@ pub(crate) async fn list(
 ) -> Result<Json<PinPage>, ApiError> {
     let id: ConversationId = id.parse().map_err(|error| invalid_field("conversationId", error))?;
     let (user, consistency) = (&caller.user, parse_consistency(&consistency));
-    // Below feature level 3, no message can be pinned yet. Skip the query, which a node of version
-    // 0.2 would not recognize.
-    if state.cluster.level() < cluster_config::FeatureLevel::THIRD {
-        let visible = state.history.visible_history(user, id, consistency).await?;
-        visible.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
-        return Ok(Json(PinPage { pins: Vec::new(), next_before: None }));
-    }
     let query = ReadPins { user: user.clone(), id, before: Seq(cursor.before.unwrap_or(u64::MAX)) };
     let PinnedMessages { page, statuses, next } =
         state.history.read(user, id, consistency, query).await?;

@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use chat::{AccountState, AssetId, UserId};
-use cluster_config::FeatureLevel;
 use futures::future::join_all;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
@@ -49,16 +48,14 @@ impl AssetService {
         id: AssetId,
         owner: &UserId,
     ) -> Result<(), Problem> {
-        if self.deps.cluster.level() >= FeatureLevel::SECOND {
-            let request = DiscardUpload { id, owner: owner.clone() };
-            let mut requests = Vec::new();
-            for node in self.deps.cluster.other_nodes() {
-                requests.push(self.deps.peers.request(node, &request, DISCARD_TIMEOUT));
-            }
-            // Failures are ignored. A node that did not discard the upload finds it in its next
-            // sweep.
-            join_all(requests).await;
+        let request = DiscardUpload { id, owner: owner.clone() };
+        let mut requests = Vec::new();
+        for node in self.deps.cluster.other_nodes() {
+            requests.push(self.deps.peers.request(node, &request, DISCARD_TIMEOUT));
         }
+        // Failures are ignored. A node that did not discard the upload finds it in its next
+        // sweep.
+        join_all(requests).await;
         self.remove_unfinished(id, owner).await?;
         self.discard(id, owner).await;
         Ok(())

@@ -233,13 +233,6 @@ pub(super) async fn change_settings(
     let dry_run = request.dry_run;
     // Validate all settings before changing any, so that an invalid one changes nothing.
     let changes = requested_settings(&request)?;
-    let is_new = |it: &&Setting| matches!(it, Setting::SetProfile(_) | Setting::LinkPreviews(_));
-    if let Some(setting) = changes.iter().find(is_new)
-        && admin.meta.config().level() < cluster_config::FeatureLevel::THIRD
-    {
-        let reason = "needs feature level 3; upgrade every node, and run `synod upgrade finish`";
-        return Err(invalid_field(setting.name(), reason).into());
-    }
     check_leader_zone(&admin.meta.config(), request.leader_zone.as_deref().unwrap_or_default())?;
     if let Some(out_of_bounds) = changes.iter().find(|setting| !setting.is_within_bounds()) {
         let seconds = out_of_bounds

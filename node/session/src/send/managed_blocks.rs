@@ -8,7 +8,6 @@
 //! The read is linearizable, so a block that has been acknowledged stops every later message.
 
 use chat::{ConversationHead, ConversationId, UserId};
-use cluster_config::FeatureLevel;
 use lru::LruCache;
 use parking_lot::Mutex;
 use proto::{Problem, ProblemCode};
@@ -47,8 +46,7 @@ impl SendPipeline {
     /// This function never waits for another node. If the conversation is not cached and this node
     /// has no replica of it, the result is `true`.
     pub(super) fn may_be_managed(&self, id: ConversationId) -> bool {
-        if self.unmanaged.0.lock().get(&id).is_some() || self.policies.level() < FeatureLevel::THIRD
-        {
+        if self.unmanaged.0.lock().get(&id).is_some() {
             return false;
         }
         let head = self.shards.local_shard(id.slot()).and_then(|shard| shard.head(id).ok()?);

@@ -61,11 +61,6 @@ impl Policies {
         Self { cluster, shards, profiles, usage: Mutex::default() }
     }
 
-    /// Returns the cluster's feature level, as far as this node knows it.
-    pub(crate) fn level(&self) -> cluster_config::FeatureLevel {
-        self.cluster.level()
-    }
-
     /// Returns whether the cluster lets nobody turn on end-to-end encryption.
     pub(crate) fn forbids_encryption(&self) -> bool {
         self.cluster.settings().start_encryption == Policy::Nobody
@@ -201,9 +196,8 @@ impl Policies {
 
     /// Returns what a member with `role` may do in a conversation now.
     ///
-    /// This is the role's permissions, without the actions that the cluster's policies forbid or
-    /// that its feature level does not support yet. Turning encryption on is also left out if the
-    /// conversation is already encrypted.
+    /// This is the role's permissions, without the actions that the cluster's policies forbid.
+    /// Turning encryption on is also left out if the conversation is already encrypted.
     pub fn capabilities(&self, head: &ConversationHead, role: Role) -> Permissions {
         let settings = self.cluster.settings();
         let mut capabilities = head.permissions(role);
@@ -212,9 +206,6 @@ impl Policies {
         }
         if settings.start_encryption != Policy::Anyone || head.encryption.is_some() {
             capabilities = capabilities.without(Permission::Encrypt);
-        }
-        if self.level() < cluster_config::FeatureLevel::THIRD {
-            capabilities = capabilities.without(Permission::Pin).without(Permission::MentionAll);
         }
         capabilities
     }

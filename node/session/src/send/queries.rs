@@ -1,9 +1,6 @@
 //! Queries of a conversation's shard that the node runs before or after it sends a message.
 
-use chat::{
-    ConversationHead, ConversationId, DeviceId, MessageId, Permission, Permissions, Role, Seq,
-    UserId,
-};
+use chat::{ConversationHead, ConversationId, DeviceId, MessageId, Permissions, Role, Seq, UserId};
 use proto::DeliveryStatus;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
@@ -12,6 +9,8 @@ use shard::read::history::{DeliveryStatuses, MessageRange, is_contact_group};
 use shard::read::query::{LocalShard, Query, QueryError, QueryServer};
 use shard::state::ShardReader;
 use store::StoreError;
+
+use super::migration;
 
 /// Registers this module's queries with `server`, so that this node answers them for other nodes.
 pub fn register_queries(server: &QueryServer) {
@@ -71,9 +70,6 @@ impl Query for FindThreadRoot {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Option<Seq>, QueryError> {
-        /// The most levels of nested threads to follow. Only version 0.1 stored threads within
-        /// threads.
-        const DEPTH_MAX: usize = 8;
         if shard.head(self.id)?.is_none_or(|head| head.last_seq < self.thread) {
             return Ok(None);
         }
@@ -82,29 +78,22 @@ impl Query for FindThreadRoot {
         let earlier_attempt = shard.dedup_record(self.id, &self.message_id, self.device)?;
         let stored = earlier_attempt.map(|it| read(it.seq())).transpose()?.flatten();
         let stored_thread = stored.and_then(|message| message.body.thread);
-        let mut root = self.thread;
-        for _ in 0..DEPTH_MAX {
-            // If this is a retry and the earlier attempt was stored, stop at the thread root of
-            // that stored message. A retry must resolve to the same root, even if a message on the
-            // path to the root has since been deleted.
-            if stored_thread == Some(root) {
-                break;
-            }
-            let Some(message) = read(root)?.filter(|message| message.erased.is_none()) else {
-                return Ok(Some(stored_thread.unwrap_or(root)));
-            };
-            let Some(parent) = message.body.thread else { break };
-            root = parent;
-        }
-        Ok(Some(root))
+        let Some(message) = read(self.thread)?.filter(|message| message.erased.is_none()) else {
+            // A retry must resolve to the same root as the stored attempt, even if the message that
+            // it names has since been deleted.
+            return Ok(Some(stored_thread.unwrap_or(self.thread)));
+        };
+        let Some(root) = message.body.thread else { return Ok(Some(self.thread)) };
+        Ok(Some(migration::leave_nested_threads(read, self.thread, root, stored_thread)?))
     }
 }
 
-/// The role requirements that nodes of version 0.2 use. This type can be deleted in version 0.4.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+/// The values of [`Authorize::permission`].
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 enum RoleRequirement {
     Member,
     Post,
+    #[default]
     Manage,
 }
 
@@ -114,24 +103,16 @@ enum RoleRequirement {
 pub(super) struct Authorize {
     id: ConversationId,
     user: UserId,
-    /// The permissions that the user needs. Absent in a request from a node of version 0.2, which
-    /// sends only `permission`.
+    /// The permissions that the user needs.
+    required: Permissions,
+    /// Has no effect. The previous release cannot decode a request without it.
     #[serde(default)]
-    required: Option<Permissions>,
     permission: RoleRequirement,
 }
 
 impl Authorize {
     pub(super) fn new(id: ConversationId, user: UserId, required: Permissions) -> Self {
-        let of_any_member = Permissions::WRITE | Permission::Retention | Permission::Encrypt;
-        let permission = if required.without(of_any_member) != Permissions::NONE {
-            RoleRequirement::Manage
-        } else if required.contains(Permission::Post) || required.contains(Permission::Edit) {
-            RoleRequirement::Post
-        } else {
-            RoleRequirement::Member
-        };
-        Self { id, user, required: Some(required), permission }
+        Self { id, user, required, permission: RoleRequirement::default() }
     }
 }
 
@@ -147,12 +128,7 @@ impl Query for Authorize {
         let role = shard.member(self.id, &self.user)?.map(|member| member.role);
         let head = shard.head(self.id)?;
         let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
-        let required = self.required.unwrap_or(match self.permission {
-            RoleRequirement::Member => Permissions::NONE,
-            RoleRequirement::Post => Permission::Post.into(),
-            RoleRequirement::Manage => Permission::Update.into(),
-        });
-        head.authorize(role, required).map_err(Problem::from)?;
+        head.authorize(role, self.required).map_err(Problem::from)?;
         Ok(head)
     }
 }

@@ -10,8 +10,9 @@
 //! to read a claim. If one user makes concurrent requests, the user's shard decides which
 //! registration stays.
 //!
-//! A slow background sweep creates the claims for registrations from before feature level 2, and
-//! releases the claims of registrations that have ended.
+//! A slow background sweep releases the claims of registrations that have ended.
+
+mod migration;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,6 @@ use chat::{
     DeviceId, Outcome, PushAddress, PushClaim, PushCommand, PushId, PushRegistration, PushTarget,
     Timestamp, UserCommand, UserId,
 };
-use cluster_config::FeatureLevel;
 use percent_encoding::percent_decode_str;
 use proto::{Problem, ProblemCode};
 use ring::digest::{Context, SHA256};
@@ -71,7 +71,7 @@ fn device_address(target: &PushTarget) -> Option<PushAddress> {
 pub struct PushAddresses {
     /// Reads and writes any shard.
     pub shards: Shards,
-    /// The cluster's feature level and leaders.
+    /// The cluster's leaders.
     pub cluster: ClusterView,
     /// Wall time.
     pub clock: Arc<dyn Clock>,
@@ -87,9 +87,8 @@ impl PushAddresses {
     /// Registers `user`'s `device` to receive push notifications at `target`. `push` is the id of
     /// the new registration; repeating a request with the same id does not create a second one.
     ///
-    /// Once the cluster is at feature level 2 or higher, this also removes any earlier registration
-    /// of the same device address (a Web Push endpoint, or an APNs or FCM token), even if it
-    /// belongs to another user.
+    /// This also removes any earlier registration of the same device address (a Web Push endpoint,
+    /// or an APNs or FCM token), even if it belongs to another user.
     ///
     /// # Errors
     /// The refusal of the user's shard. A routing error if the shard of the user, of the address or
@@ -104,7 +103,7 @@ impl PushAddresses {
         device: DeviceId,
         target: PushTarget,
     ) -> Result<(), Problem> {
-        let address = device_address(&target).filter(|_| self.has_claims());
+        let address = device_address(&target);
         let command = UserCommand::Push { push, command: PushCommand::Add { device, target } };
         command.check_size()?;
         let mut claim = PushClaim { user: user.clone(), push, at: self.clock.now() };
@@ -129,10 +128,6 @@ impl PushAddresses {
         // have to remove our registration ourselves.
         let checked = self.keep_latest(address, &claim).await;
         checked.map_err(|_| Problem::from_code(ProblemCode::UnknownOutcome))
-    }
-
-    fn has_claims(&self) -> bool {
-        self.cluster.level() >= FeatureLevel::SECOND
     }
 
     /// Compares `candidate` with the current claim on `address`, and keeps whichever is later. If
@@ -248,7 +243,7 @@ impl PushAddresses {
                 let now = Instant::now();
                 let position =
                     positions.entry(first).or_insert(SweepPosition { slot: first, due: now });
-                if position.due > now || !self.has_claims() || !self.cluster.is_leader(first) {
+                if position.due > now || !self.cluster.is_leader(first) {
                     continue;
                 }
                 match self.sweep_shard(&shard, &mut position.slot).await {
@@ -268,10 +263,7 @@ impl PushAddresses {
             let end = shard.slots().end.min(*next + SLOTS_PER_STEP);
             for slot in shard.occupied_slots(*next..end) {
                 *next = slot;
-                for user in shard.push_users(slot)? {
-                    self.claim_addresses_of(shard, &user).await?;
-                    yield_now().await;
-                }
+                migration::create_missing_claims(self, shard, slot).await?;
                 for address in shard.push_addresses(slot)? {
                     self.release_if_unused(address).await?;
                     yield_now().await;
@@ -279,22 +271,6 @@ impl PushAddresses {
             }
             *next = end;
             yield_now().await;
-        }
-        Ok(())
-    }
-
-    async fn claim_addresses_of(
-        &self,
-        shard: &LocalShard,
-        user: &UserId,
-    ) -> Result<(), QueryError> {
-        for (push, registration) in shard.push_registrations(user)? {
-            let Some(address) = device_address(&registration.target) else { continue };
-            let candidate = PushClaim { user: user.clone(), push, at: registration.created_at };
-            let holder = self.shards.push_claim(address).await?;
-            if !holder.is_some_and(|holder| is_same_registration(&holder, &candidate)) {
-                self.keep_latest(address, &candidate).await?;
-            }
         }
         Ok(())
     }
@@ -312,8 +288,4 @@ impl PushAddresses {
         }
         Ok(())
     }
-}
-
-fn is_same_registration(one: &PushClaim, other: &PushClaim) -> bool {
-    one.user == other.user && one.push == other.push
 }

@@ -13,7 +13,6 @@ use chat::{
     AccountState, ConversationId, Outcome, PushAlert, PushCommand, PushDisplay, PushId,
     PushNotification, PushRegistration, PushTarget, UserId,
 };
-use cluster_config::FeatureLevel;
 use futures::future::join_all;
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
@@ -299,13 +298,12 @@ impl PushJob {
         delivery: &PushDelivery<'_>,
         display: &mut PushDisplay,
     ) -> Result<PushResult, Problem> {
-        let JobContext { shards, cluster, sender, .. } = &*self.context;
+        let JobContext { shards, sender, .. } = &*self.context;
         let target = &delivery.registration.target;
         let is_webhook = matches!(target, PushTarget::Webhook { .. });
         // Only APNs and FCM notifications can be corrected silently. Browsers require every push to
         // show a notification.
-        let is_correctable = matches!(target, PushTarget::Apns { .. } | PushTarget::Fcm { .. })
-            && cluster.level() >= FeatureLevel::SECOND;
+        let is_correctable = matches!(target, PushTarget::Apns { .. } | PushTarget::Fcm { .. });
         let PushNotification { conversation, seq, .. } = delivery.notification;
         let unchecked = Some(PushAlert { conversation, seq, edits: 0 });
         let with_level = recipient.in_conversations(shards, vec![conversation]).await?;

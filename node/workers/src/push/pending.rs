@@ -38,7 +38,6 @@ pub(super) struct Recipient {
     /// The cluster setting `push_content`.
     pub(super) with_content: bool,
     /// The queried conversations in which the user is notified only of mentions.
-    #[serde(default)]
     mentions_only: BTreeSet<ConversationId>,
 }
 
