@@ -994,6 +994,10 @@ mod tests {
         cluster.reasons().into_iter().map(|(description, _)| description).collect()
     }
 
+    fn set_clocks(cluster: &mut ClusterStatus, now_ms: u64) {
+        (1..=3).for_each(|node| status_mut(cluster, node).now_ms = now_ms);
+    }
+
     fn status_mut(cluster: &mut ClusterStatus, node: usize) -> &mut NodeStatus {
         cluster.nodes[node - 1].1.as_mut().expect("the node responded")
     }
@@ -1039,10 +1043,9 @@ mod tests {
         const DAY_MS: u64 = 24 * 60 * 60 * 1000;
         let expires_at_ms = 3650 * DAY_MS;
         let mut cluster = three_nodes(|_, _| PeerStatus::default());
+        set_clocks(&mut cluster, expires_at_ms - days_left * DAY_MS);
         for node in nodes {
-            let status = status_mut(&mut cluster, *node);
-            status.now_ms = expires_at_ms - days_left * DAY_MS;
-            status.certificates =
+            status_mut(&mut cluster, *node).certificates =
                 vec![CertificateExpiry { kind, managed, valid_from_ms: 0, expires_at_ms }];
         }
         cluster
@@ -1091,8 +1094,8 @@ mod tests {
     fn missing_or_old_backup_is_a_warning() {
         let warning = |newest_at_ms| {
             let mut cluster = three_nodes(|_, _| PeerStatus::default());
+            set_clocks(&mut cluster, 9_000_000);
             let status = status_mut(&mut cluster, 2);
-            status.now_ms = 9_000_000;
             status.backups.newest_at_ms = newest_at_ms;
             status.backups.every_seconds = 3600;
             assert_eq!(cluster.health(), Health::Healthy);

@@ -23,7 +23,7 @@ pub struct NodeStatus {
     pub connections: u64,
     /// The cluster's feature level, once known.
     pub level: Option<u32>,
-    /// The node's wall clock time, in Unix milliseconds; 0 if its release does not report it.
+    /// The node's wall clock time, in Unix milliseconds.
     #[serde(default)]
     pub now_ms: u64,
     /// All cluster members, including this node.
@@ -60,7 +60,7 @@ pub struct NodeStatus {
     /// voters.
     #[serde(default)]
     pub zone_majorities: Vec<ZoneMajority>,
-    /// When the certificates that the node uses expire. Version 0.2 reports none.
+    /// When the certificates that the node uses expire.
     #[serde(default)]
     pub certificates: Vec<CertificateExpiry>,
 }
