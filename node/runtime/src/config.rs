@@ -24,6 +24,7 @@ mod cluster;
 mod environment;
 mod identity_paths;
 mod limits;
+mod migration;
 mod objects;
 mod push;
 mod reference;
@@ -272,6 +273,7 @@ pub struct TlsConfig {
 pub struct StorageConfig {
     /// The storage engine for applied state: `lsm` (recommended), `sled`, or `memory` (not
     /// persistent; for simulations only).
+    #[serde(deserialize_with = "migration::deserialize_engine")]
     pub engine: StorageEngine,
     /// Time within which deleted and expired messages are removed from this node's journal, tables
     /// and search index, in seconds (10 to 31536000). The default is one day.
@@ -306,8 +308,7 @@ pub struct StorageConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum StorageEngine {
-    /// An LSM tree. The default, which version 0.1 called `fjall`.
-    #[serde(alias = "fjall")]
+    /// An LSM tree. The default.
     Lsm,
     /// A slower alternative, for which Synod issues the fsyncs itself.
     Sled,
@@ -403,7 +404,6 @@ impl Default for SearchConfig {
 #[serde(deny_unknown_fields, default)]
 pub struct RuntimeConfig {
     /// Number of threads that serve client and peer connections. 0 means half of the CPU cores.
-    #[serde(alias = "plane_threads")]
     pub connection_threads: usize,
     /// Number of threads that run Raft groups; each group is pinned to one. 0 means half of the
     /// CPU cores. If this and `connection_threads` are both 1, a single thread does both jobs.
@@ -555,6 +555,7 @@ impl Config {
     }
 
     fn parse_with(text: &str, base: &Path, overrides: &Overrides) -> Result<Self, String> {
+        let text = &migration::rename_keys(text);
         // Also parse the file's text alone, without the overrides from environment variables. Only
         // an error from this parse has a line number.
         let from_file = toml::from_str::<Self>(text).map_err(|error| suggest::format_error(&error));

@@ -41,11 +41,12 @@ fn relative_paths_resolve_against_the_config_directory() {
 }
 
 #[test]
-fn plane_threads_is_an_alias_of_connection_threads() {
-    for key in ["connection_threads", "plane_threads"] {
-        let text = format!("{VALID_CONFIG}[runtime]\n{key} = 3\n");
+fn names_of_earlier_releases_are_still_read() {
+    for threads in ["[runtime]\nplane_threads = 3", "[runtime]\n'plane_threads' = 3"] {
+        let text = format!("{VALID_CONFIG}[storage]\nengine = 'fjall'\n{threads}\n");
         let config = Config::parse(&text, Path::new("/etc/synod")).expect("valid");
-        assert_eq!(config.runtime.connection_threads, 3, "{key}");
+        assert_eq!(config.runtime.connection_threads, 3, "{threads}");
+        assert_eq!(config.storage.engine, StorageEngine::Lsm);
     }
 }
 
