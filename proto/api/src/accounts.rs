@@ -84,7 +84,7 @@ pub struct Session {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SessionList {
-    /// The user whom the request's token belongs to. Nodes before version 0.3 omit it.
+    /// The user whom the request's token belongs to.
     #[schema(nullable = false)]
     pub user_id: Option<Name>,
     /// One session per device, oldest first.
