@@ -227,14 +227,13 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
 const ID: &str = "0123456789abcdef";
 
 /// Returns harmless requests to a node's subsystems: sessions, assets, digests and disk.
-fn subsystem_requests() -> [(&'static str, forward_request::Request); 9] {
+fn subsystem_requests() -> [(&'static str, forward_request::Request); 8] {
     const USER: &str = "az-owner";
     let signal = |signal| json!({ "signal": signal, "recipients": [] });
     let typing = json!({ "Typing": { "conversation": ID, "user": USER, "is_typing": true } });
     let partial = json!({ "conversation": ID, "user": USER, "message_id": "m1", "text": "" });
     let query = json!({ "group": 0, "index": 0, "comparison_id": 0 });
     [
-        ("presence", "presence", json!({ "users": [USER], "foreground_only": false })),
         ("typing", "post_signal", signal(typing)),
         ("partial", "post_signal", signal(json!({ "Partial": partial }))),
         // These requests ask for the first byte of an unknown asset, and for the status of an
@@ -272,7 +271,7 @@ async fn check_node_requests(peer_transport: &PeerTransport, matrix: &AuthzMatri
             harmless_requests().into_iter().find(|one| one.1 == name).expect("the request exists")
         };
         while call(Lane::Raft, request_named("read_index").2).await.is_err()
-            || call(Lane::Forward, request_named("presence").2).await.is_err()
+            || call(Lane::Forward, request_named("typing").2).await.is_err()
         {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
