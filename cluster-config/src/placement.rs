@@ -98,33 +98,18 @@ fn load_with_one_more(count: u32, node: &Node) -> u64 {
     (u64::from(count) + 1) * 1_000_000 / u64::from(node.weight.max(1))
 }
 
-/// Chooses a preferred leader for each shard.
-fn choose_leaders(nodes: &BTreeMap<NodeId, &Node>, replicas: &[BTreeSet<NodeId>]) -> Vec<NodeId> {
-    balance_leaders(nodes, replicas, &vec![None; replicas.len()])
-}
-
 /// Chooses a leader for each replica set, so that the nodes' leader counts are balanced by weight.
 ///
-/// Each set starts with its `current` leader or, if it has none, with its least loaded replica.
-/// Leaderships are then passed along chains of shards (A passes one to B, B passes another to C)
-/// until no such chain improves the balance.
-pub(crate) fn balance_leaders(
-    nodes: &BTreeMap<NodeId, &Node>,
-    replicas: &[BTreeSet<NodeId>],
-    current: &[Option<NodeId>],
-) -> Vec<NodeId> {
+/// Each set starts with its least loaded replica. Leaderships are then passed along chains of shards
+/// (A passes one to B, B passes another to C) until no such chain improves the balance.
+fn choose_leaders(nodes: &BTreeMap<NodeId, &Node>, replicas: &[BTreeSet<NodeId>]) -> Vec<NodeId> {
     let mut leader_counts: BTreeMap<NodeId, u32> = nodes.keys().map(|id| (*id, 0)).collect();
-    for leader in current.iter().flatten() {
-        *leader_counts.get_mut(leader).expect("leaders are among the nodes") += 1;
-    }
     let mut leaders = Vec::with_capacity(replicas.len());
-    for (set, current) in replicas.iter().zip(current) {
+    for set in replicas {
         let least =
             set.iter().min_by_key(|id| (load_with_one_more(leader_counts[*id], nodes[*id]), **id));
-        let leader = current.unwrap_or_else(|| *least.expect("a replica set is never empty"));
-        if current.is_none() {
-            *leader_counts.get_mut(&leader).expect("replicas are among the nodes") += 1;
-        }
+        let leader = *least.expect("a replica set is never empty");
+        *leader_counts.get_mut(&leader).expect("replicas are among the nodes") += 1;
         leaders.push(leader);
     }
     // Each shift lowers the sum of the squared loads, so this terminates. The bound is only a

@@ -28,9 +28,7 @@ mod voters;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::META_VOTERS_MAX;
-use crate::{
-    ClusterConfig, Command, FeatureLevel, GroupId, NodeId, NodeState, SLOTS, Shard, apply,
-};
+use crate::{ClusterConfig, Command, GroupId, NodeId, NodeState, SLOTS, Shard, apply};
 
 pub use split::{SplitObstacle, plan_split};
 use voters::{NodeLoads, SMALL_SHARD_LOAD};
@@ -148,21 +146,9 @@ fn desired_voters(config: &ClusterConfig) -> BTreeMap<GroupId, Vec<NodeId>> {
     balance::assign_leaders(config, &desired)
 }
 
-/// Returns whether the planner takes the shards' widths (their numbers of slots) into account.
-///
-/// Version 0.2 only counts shards. If newer nodes used widths during a rolling upgrade, old and new
-/// nodes would disagree on the desired state, and each new leader of the metadata group would undo
-/// the moves of the previous one.
-fn balances_slots(config: &ClusterConfig) -> bool {
-    config.level() >= FeatureLevel::THIRD
-}
-
 /// Returns the part of a shard's load that is due to its width, which is its number of slots. For a
 /// shard of average width, this is [`SMALL_SHARD_LOAD`].
 fn width_load(config: &ClusterConfig, shard: &Shard) -> u128 {
-    if !balances_slots(config) {
-        return SMALL_SHARD_LOAD;
-    }
     let scaled = (shard.slots.len() * config.shards.len()) as u128 * WIDTH_STEPS;
     let steps = (scaled + u128::from(SLOTS / 2)) / u128::from(SLOTS);
     steps.max(1) * SMALL_SHARD_LOAD / WIDTH_STEPS

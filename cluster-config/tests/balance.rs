@@ -3,11 +3,11 @@
 //! Run them with `--nocapture` to see the measurements for each size.
 
 use cluster_config::{
-    ClusterConfig, Command, FeatureLevel, GroupId, NodeId, NodeState, RaisedLevel, SLOTS, Setting,
-    Shard, preview_plan,
+    ClusterConfig, Command, GroupId, NodeId, NodeState, SLOTS, Setting, Shard, preview_plan,
 };
 use proptest::prelude::*;
 
+use crate::growth::split_for_nodes;
 use crate::planner::{any_nodes, bootstrap, check_converged, node, uniform_nodes};
 use crate::sizes::run;
 
@@ -16,11 +16,6 @@ const NODES_MAX: usize = 30;
 /// the node leads, and `HELD_MAX` for the slots of which it holds replicas.
 const LED_MAX: f64 = 1.25;
 const HELD_MAX: f64 = 1.35;
-
-fn upgrade(mut config: ClusterConfig) -> ClusterConfig {
-    config.raised = Some(RaisedLevel { level: FeatureLevel::THIRD, release: "0.3.0".to_owned() });
-    config
-}
 
 /// Carries out all splits and moves that the planner proposes, and checks that it eventually
 /// proposes no more.
@@ -37,7 +32,7 @@ fn zone(id: NodeId, zones: u64) -> Option<String> {
     id.0.checked_rem(zones).map(|zone| format!("z{zone}"))
 }
 
-/// Forms a cluster with a shard for each node, at the first feature level.
+/// Forms a cluster with a shard for each node.
 fn form(nodes: u32, zones: u64) -> ClusterConfig {
     let mut members = uniform_nodes(nodes.into());
     members.iter_mut().for_each(|(id, node)| node.zone = zone(*id, zones));
@@ -110,7 +105,7 @@ fn assert_few_shards(config: &ClusterConfig) {
 }
 
 fn grow_and_shrink(zones: u64) {
-    let mut config = upgrade(form(3, zones));
+    let mut config = form(3, zones);
     while config.nodes.len() < NODES_MAX {
         config = settle(&add_node(config, zones));
         assert_balanced("grown", &config, zones);
@@ -135,29 +130,9 @@ fn every_size_is_balanced_while_a_cluster_in_three_zones_grows_and_shrinks() {
 }
 
 #[test]
-fn cluster_of_any_size_becomes_balanced_when_its_feature_level_rises() {
-    for zones in [0, 3] {
-        let mut old = form(3, zones);
-        while old.nodes.len() < NODES_MAX {
-            old = settle(&add_node(old, zones));
-            print_statistics("grown by 0.2", &old, zones);
-            assert_eq!(old.shards.len(), old.nodes.len(), "no split for balance before that");
-            let upgraded = settle(&upgrade(old.clone()));
-            assert_balanced("upgraded", &upgraded, zones);
-            assert_few_shards(&upgraded);
-        }
-        while old.nodes.len() > 3 {
-            old = remove_oldest_node(old);
-            print_statistics("shrunk by 0.2", &old, zones);
-            assert_balanced("upgraded", &settle(&upgrade(old.clone())), zones);
-        }
-    }
-}
-
-#[test]
 fn formed_cluster_is_left_alone_and_stays_balanced_while_it_shrinks() {
     for (nodes, zones) in [(4, 0), (5, 0), (6, 3), (9, 0), (12, 3)] {
-        let mut config = upgrade(form(nodes, zones));
+        let mut config = form(nodes, zones);
         assert_eq!(preview_plan(&config).0, []);
         while config.nodes.len() > 3 {
             config = remove_oldest_node(config);
@@ -170,14 +145,14 @@ fn formed_cluster_is_left_alone_and_stays_balanced_while_it_shrinks() {
 fn replacing_a_node_causes_no_split() {
     // With four shards on three nodes, one node leads two shards. The operator chose that imbalance
     // at bootstrap, so it must not cause a split.
-    let formed = settle(&upgrade(bootstrap(&uniform_nodes(3), 4, 3)));
+    let formed = settle(&bootstrap(&uniform_nodes(3), 4, 3));
     let replaced = remove_oldest_node(add_node(formed, 0));
     assert_eq!((replaced.nodes.len(), replaced.shards.len()), (3, 4));
 }
 
 #[test]
 fn nodes_that_are_away_for_a_while_cause_no_split() {
-    let mut config = upgrade(form(3, 0));
+    let mut config = form(3, 0);
     for _ in 3..8 {
         config = settle(&add_node(config, 0));
     }
@@ -195,7 +170,7 @@ fn nodes_that_are_away_for_a_while_cause_no_split() {
 
 #[test]
 fn halves_of_a_hot_shard_keep_different_leaders() {
-    let mut config = upgrade(form(3, 0));
+    let mut config = form(3, 0);
     let slots = config.shards[&GroupId(1)].slots.clone();
     let slots = slots.start.midpoint(slots.end)..slots.end;
     let split = Command::SplitShard { group: GroupId(1), slots, if_epoch: config.epoch };
@@ -207,7 +182,7 @@ fn halves_of_a_hot_shard_keep_different_leaders() {
 
 #[test]
 fn shares_follow_the_weights() {
-    let mut config = upgrade(form(3, 0));
+    let mut config = form(3, 0);
     for weight in [2, 1, 2, 2] {
         config.nodes.insert(config.next_node_id(), node(None, weight, NodeState::Ready));
         config = settle(&config);
@@ -217,10 +192,10 @@ fn shares_follow_the_weights() {
 
 #[test]
 fn operator_can_prevent_splits_for_balance() {
-    let four_nodes = settle(&add_node(form(3, 0), 0));
-    assert!(settle(&upgrade(four_nodes.clone())).shards.len() > 4);
+    let four_nodes = split_for_nodes(add_node(form(3, 0), 0));
+    assert!(settle(&four_nodes).shards.len() > 4);
     for setting in [Setting::Rebalance(false), Setting::ShardSplitBytes(0)] {
-        let mut config = upgrade(four_nodes.clone());
+        let mut config = four_nodes.clone();
         run(&mut config, &Command::ChangeSetting(setting.clone()));
         assert_eq!(settle(&config).shards.len(), 4, "{setting:?}");
     }
@@ -237,7 +212,7 @@ proptest! {
         sizes in any::<[u32; 3]>(),
         replication in 1..6_u32,
     ) {
-        let mut config = upgrade(bootstrap(&uniform_nodes(1), 3, replication));
+        let mut config = bootstrap(&uniform_nodes(1), 3, replication);
         config.settings.leader_zone = leader_zone;
         for (shard, bytes) in config.shards.values_mut().zip(sizes) {
             shard.size.bytes = u64::from(bytes / 8);

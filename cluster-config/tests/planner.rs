@@ -162,12 +162,17 @@ pub(crate) fn bootstrap(
     config.expect("bootstrap was accepted")
 }
 
+/// Turns off the splits for added nodes and for balance, which `growth` and `balance` test. `plan`
+/// itself ignores the setting.
+fn without_splits(mut config: ClusterConfig) -> ClusterConfig {
+    config.settings.rebalance = false;
+    config
+}
+
 /// Plans and finishes moves until the plan is empty, checking each round. Returns the final config
 /// and the number of voters that moved.
 pub(crate) fn converge(config: ClusterConfig) -> (ClusterConfig, usize) {
-    // Set `bootstrap_nodes` so high that added nodes cause no splits. This function tests only
-    // moves, and `growth` tests the splits.
-    let config = ClusterConfig { bootstrap_nodes: u32::MAX, ..config };
+    let config = without_splits(config);
     let (previewed, after) = preview_plan(&config);
     let mut state = Some(config);
     let mut moved = 0;
@@ -406,9 +411,7 @@ fn full_node_gives_its_replicas_only_to_nodes_with_space() {
 fn move_to_a_node_that_cannot_receive_it_goes_elsewhere_or_is_undone() {
     let faults: [fn(&mut Node); 2] =
         [|it| it.capacity = Capacity::Full, |it| it.failed_move = Some(GroupId(1))];
-    let finish = |config| {
-        preview_plan(&ClusterConfig { bootstrap_nodes: u32::MAX, ..start_moves(config) }).1
-    };
+    let finish = |config| preview_plan(&without_splits(start_moves(config))).1;
     for fault in faults {
         let leaving = bootstrap(&uniform_nodes(3), 2, 3);
         let leaving = with_node(leaving, 3, |it| it.state = NodeState::Leaving);

@@ -50,7 +50,7 @@ fn next_split(config: &ClusterConfig) -> Option<Command> {
     plan_split(config, |_| true)
 }
 
-fn finish_split(config: &mut ClusterConfig, group: GroupId) -> GroupId {
+pub(crate) fn finish_split(config: &mut ClusterConfig, group: GroupId) -> GroupId {
     let to = config.shards[&group].splitting.as_ref().expect("it is splitting").to;
     assert!(run(config, &Command::FinishSplit { group, to }).event.is_some());
     to

@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::leaders::balance_by_slots;
+use super::to_set;
 use super::voters::{NodeLoads, swapped};
-use super::{balances_slots, to_set};
-use crate::placement::balance_leaders;
-use crate::{ClusterConfig, GroupId, Node, NodeId, NodeState};
+use crate::{ClusterConfig, GroupId, NodeId, NodeState};
 
 type DesiredVoters = BTreeMap<GroupId, BTreeSet<NodeId>>;
 
@@ -119,11 +118,7 @@ pub(super) fn assign_leaders(
     desired: &DesiredVoters,
 ) -> BTreeMap<GroupId, Vec<NodeId>> {
     let candidates = leader_candidates(config, desired);
-    let leaders = if balances_slots(config) {
-        balance_by_slots(config, &candidates)
-    } else {
-        balance_by_count(config, candidates)
-    };
+    let leaders = balance_by_slots(config, &candidates);
     desired
         .iter()
         .map(|(group, to)| {
@@ -154,20 +149,6 @@ fn leader_candidates(config: &ClusterConfig, desired: &DesiredVoters) -> Desired
         }
     }
     candidates
-}
-
-/// Balances the number of leaderships, as version 0.2 does.
-fn balance_by_count(
-    config: &ClusterConfig,
-    candidates: DesiredVoters,
-) -> BTreeMap<GroupId, NodeId> {
-    let nodes: BTreeMap<NodeId, &Node> = config.nodes.iter().map(|(id, it)| (*id, it)).collect();
-    let current = candidates.iter().map(|(group, nodes)| {
-        config.target_voters(*group).first().copied().filter(|leader| nodes.contains(leader))
-    });
-    let current: Vec<Option<NodeId>> = current.collect();
-    let (groups, sets): (Vec<GroupId>, Vec<BTreeSet<NodeId>>) = candidates.into_iter().unzip();
-    groups.into_iter().zip(balance_leaders(&nodes, &sets, &current)).collect()
 }
 
 /// Chooses the leader of a group that takes no part in leader balancing: the metadata group, or a

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::balance::eligible_leaders;
-use super::{PlanLimits, balances_slots, has_departing_voter, plan, to_set};
+use super::{PlanLimits, has_departing_voter, plan, to_set};
 use crate::{
     ClusterConfig, Command, GroupId, Halves, NodeId, NodeState, SHARDS_MAX, SLOTS, Shard, ShardLoad,
 };
@@ -189,8 +189,7 @@ fn may_split_for_balance(config: &ClusterConfig) -> bool {
     // Do not split while a node is draining or lost. That node may return, which would end the
     // imbalance without a split.
     let are_all_ready = config.ready_nodes().count() == nodes;
-    balances_slots(config)
-        && config.settings.rebalance
+    config.settings.rebalance
         && are_all_ready
         && !has_initial_layout(config)
         && (nodes..nodes * SHARDS_PER_NODE_MAX).contains(&config.shards.len())
