@@ -16,11 +16,11 @@ mod layout;
 mod lsm;
 mod marker;
 mod memory;
+mod migration;
 mod open;
 mod pacer;
 mod sled;
 mod suspect;
-mod version_0_1;
 
 use std::fmt;
 use std::str::FromStr;
@@ -34,12 +34,12 @@ pub use self::lsm::{
     Change, Changes, Checkpoint, CheckpointId, PendingCheckpoint, file_reads_of_this_thread,
 };
 pub use self::memory::MemoryTables;
+pub use self::migration::ConvertRows;
 pub use self::open::{
     TablesOptions, check_format, is_open_elsewhere, open_inline_tables, open_simulated_tables,
     open_tables, stored_engine,
 };
 pub use self::suspect::{are_suspect, verify_suspect_tables};
-pub use self::version_0_1::ConvertRows;
 use crate::StoreError;
 
 /// Maximum key length. The longest key in use holds a conversation id, a message id and a device

@@ -11,9 +11,9 @@
 //!   (see the `rejoin` module of `identity`). It has forgotten its earlier votes, so under the old
 //!   id it could contradict them. The same applies if peers report that its disk was rolled back.
 
+mod migration;
 mod peers;
 mod rows;
-mod version_0_1;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -110,9 +110,9 @@ pub fn open_survivor(config: &config::Config) -> Result<NodeStorage, StoreError>
 fn data_dir_of(config: &config::Config) -> DataDir<'_> {
     let path = &config.data;
     let storage = &config.storage;
-    // The saved list of peers may be missing, because version 0.2 did not save one. In that case,
-    // guess from the config whether the node has peers. A cluster that is not static may have
-    // gained nodes since `synod init`, so assume that a node of such a cluster has peers.
+    // The list of peers may be damaged, or not saved yet. In that case, guess from the config
+    // whether the node has peers. A cluster that is not static may have gained nodes since
+    // `synod init`, so assume that a node of such a cluster has peers.
     let may_have_peers = !config.is_static_cluster() || config.cluster.nodes.len() > 1;
     let has_peers = load_peers(path).map_or(may_have_peers, |peers| !peers.is_empty());
     // The marker file records that this node has had a journal. It is stored next to the key that
@@ -243,7 +243,7 @@ fn tables_options(node: u64, cipher: Arc<DataCipher>) -> TablesOptions {
     TablesOptions {
         cipher: Some(cipher),
         layout: ROW_LAYOUT,
-        convert_rows: version_0_1::convert_rows,
+        convert_rows: migration::convert_rows,
         ..TablesOptions::for_node(node)
     }
 }

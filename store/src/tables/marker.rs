@@ -8,17 +8,14 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use super::Engine;
 use super::lsm::MANIFEST_FILE;
-use super::version_0_1::OLD_ROWS_DIR;
+use super::{Engine, migration};
 use crate::{FileLock, StoreError};
 
 /// The data format version. It covers both the format of the rows and that of the journal's
 /// commands, which produce the rows.
-const FORMAT_VERSION: u32 = 11;
-/// The format version of Synod 0.1, which this build migrates.
-const FORMAT_VERSION_OF_0_1: u32 = 9;
-const MARKER_FILE: &str = "tables";
+pub(super) const FORMAT_VERSION: u32 = 11;
+pub(super) const MARKER_FILE: &str = "tables";
 const MARKER_TEMP_FILE: &str = "tables.new";
 const LOCK_FILE: &str = "lock";
 const ROWS_DIR: &str = "rows";
@@ -27,7 +24,6 @@ const ROWS_DIR: &str = "rows";
 #[derive(Debug)]
 pub(super) struct TablesDir {
     path: PathBuf,
-    is_of_0_1: bool,
     /// Released on drop or when the process exits.
     _lock: FileLock,
 }
@@ -85,37 +81,30 @@ impl TablesDir {
         // A missing or damaged marker can be rewritten if the default engine's manifest exists,
         // because the manifest gives the same information as the marker.
         //
-        // The manifest's presence shows the engine and the format, since version 0.1 and sled have
-        // no manifest at that path. Opening the manifest verifies the encryption setting, since
-        // only the right key can decrypt it.
+        // The manifest's presence shows the engine and the format, except during a migration.
+        // Opening the manifest verifies the encryption setting, since only the right key can
+        // decrypt it.
         let is_replaceable = expected.engine == Engine::Lsm
             && path.join(ROWS_DIR).join(MANIFEST_FILE).exists()
-            && !path.join(OLD_ROWS_DIR).exists();
+            && !migration::has_old_rows(path);
         let checked = match std::fs::read_to_string(path.join(MARKER_FILE)) {
-            Ok(text) => check_marker(path, &text, expected)
-                .map(|()| text.starts_with(&format!("synod-tables {FORMAT_VERSION_OF_0_1} "))),
+            Ok(text) => check_marker(path, &text, expected),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if !is_replaceable {
                     reject_unrelated_files(path)?;
                 }
-                write_marker(path, expected).map(|()| false).map_err(io)
+                write_marker(path, expected).map_err(io)
             }
             Err(error) => Err(read_error(&path.join(MARKER_FILE), error)),
         };
-        let is_of_0_1 = match checked {
+        match checked {
             Err(error @ StoreError::Corrupt { .. }) if is_replaceable => {
                 tracing::warn!(%error, "the tables' marker is damaged; writing it again");
-                write_marker(path, expected).map(|()| false).map_err(io)
+                write_marker(path, expected).map_err(io)
             }
             checked => checked,
         }?;
-        Ok(Self { path: path.to_owned(), is_of_0_1, _lock: lock })
-    }
-
-    /// Returns whether the directory had the format of Synod 0.1 when this process opened and
-    /// locked it.
-    pub(super) fn is_of_0_1(&self) -> bool {
-        self.is_of_0_1
+        Ok(Self { path: path.to_owned(), _lock: lock })
     }
 
     /// Durably writes the marker with the current format version.
@@ -245,13 +234,14 @@ enum MarkerError {
 /// Parses a marker. Checks the version first, so that a newer format is not mistaken for
 /// corruption.
 fn decode(text: &str) -> Result<Marker, MarkerError> {
+    let text = migration::convert_marker(text);
     let line = text.strip_suffix('\n').ok_or(MarkerError::Damaged)?;
     let words: Vec<&str> = line.split(' ').collect();
     let ["synod-tables", format, rest @ ..] = words.as_slice() else {
         return Err(MarkerError::Damaged);
     };
     let format: u32 = format.parse().map_err(|_| MarkerError::Damaged)?;
-    if ![FORMAT_VERSION_OF_0_1, FORMAT_VERSION].contains(&format) {
+    if format != FORMAT_VERSION {
         return Err(MarkerError::Version(format));
     }
     let (engine, encrypted) = match rest {
@@ -259,10 +249,7 @@ fn decode(text: &str) -> Result<Marker, MarkerError> {
         [engine, "plain"] => (engine, false),
         _ => return Err(MarkerError::Damaged),
     };
-    let engine = match *engine {
-        "fjall" if format == FORMAT_VERSION_OF_0_1 => Engine::Lsm,
-        name => name.parse().map_err(|_| MarkerError::Damaged)?,
-    };
+    let engine = engine.parse().map_err(|_| MarkerError::Damaged)?;
     Ok(Marker { engine, encrypted })
 }
 
@@ -282,10 +269,10 @@ mod tests {
 
     #[test]
     fn truncated_or_newer_marker_is_rejected() {
-        for text in ["", "synod-tables 9 fjall plain", "synod-tables 9 fjall\n", "x\n", "\n"] {
+        for text in ["", "synod-tables 11 lsm plain", "synod-tables 11 lsm\n", "x\n", "\n"] {
             assert_eq!(decode(text), Err(MarkerError::Damaged), "{text:?}");
         }
-        let future = decode("synod-tables 99 fjall plain zoned\n");
+        let future = decode("synod-tables 99 lsm plain zoned\n");
         assert_eq!(future, Err(MarkerError::Version(99)));
     }
 

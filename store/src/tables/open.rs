@@ -9,7 +9,7 @@ use super::lsm::LsmTables;
 use super::marker::{Marker, TablesDir};
 use super::pacer::Pacer;
 use super::sled::SledTables;
-use super::{ConvertRows, Engine, MemoryTables, RowLayout, Tables, version_0_1};
+use super::{ConvertRows, Engine, MemoryTables, RowLayout, Tables, migration};
 use crate::encryption::{DataCipher, EncryptedTables};
 use crate::{FsDisk, MemoryDisk, StoreError};
 
@@ -31,7 +31,7 @@ pub struct TablesOptions {
     pub file_bytes: u64,
     /// Describes the rows to the default engine.
     pub layout: RowLayout,
-    /// Converts the rows of a directory that Synod 0.1 wrote.
+    /// Converts the rows of a directory that has to be migrated.
     pub convert_rows: ConvertRows,
     /// Whether other nodes have the same rows.
     ///
@@ -86,7 +86,7 @@ pub fn open_tables(
     }
     let marker = Marker { engine, encrypted: options.cipher.is_some() };
     let dir = Arc::new(TablesDir::claim(path.as_ref(), &marker)?);
-    version_0_1::migrate(&dir, &marker, options)?;
+    migration::migrate(&dir, &marker, options)?;
     open_engine(engine, &dir, options)
 }
 

@@ -11,16 +11,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::marker::{Marker, TablesDir};
+use super::marker::{FORMAT_VERSION, MARKER_FILE, Marker, TablesDir};
 use super::open::{open_engine, with_encryption};
 use super::sled::SledTables;
 use super::{Batch, Engine, KeyRange, Row, RowSummary, RowView, TablesOptions};
 use crate::stats::monotonic_now;
 use crate::{Disk as _, FsDisk, StoreError};
 
+/// The start of the marker file of version 0.1.
+const OLD_MARKER_START: &str = "synod-tables 9 ";
 /// The subdirectories that version 0.1 used for rows and for *packs*. A pack is a compressed group
 /// of message rows. Only the default engine of version 0.1 has the directory for packs.
-pub(super) const OLD_ROWS_DIR: &str = "data";
+const OLD_ROWS_DIR: &str = "data";
 const OLD_PACKS_DIR: &str = "packs";
 /// The migration requires free space for the copy of the tables, plus some headroom for merges.
 /// This is the upper limit of that headroom.
@@ -31,6 +33,19 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The output may be in any order, but must have each key only once.
 pub type ConvertRows = fn(Box<dyn RowView>) -> Box<dyn RowView>;
 
+/// Returns the text that a marker file will have after the migration. Version 0.1 had another
+/// format version, and called the default engine `fjall`.
+pub(super) fn convert_marker(text: &str) -> String {
+    let Some(rest) = text.strip_prefix(OLD_MARKER_START) else { return text.to_owned() };
+    format!("synod-tables {FORMAT_VERSION} {}", rest.replacen("fjall ", "lsm ", 1))
+}
+
+/// Returns whether the directory `path` still has rows of version 0.1. If so, its other rows may be
+/// an unfinished copy.
+pub(super) fn has_old_rows(path: &Path) -> bool {
+    path.join(OLD_ROWS_DIR).exists()
+}
+
 /// Migrates the tables if they have the format of version 0.1, and removes any remaining files of
 /// that format.
 pub(super) fn migrate(
@@ -38,7 +53,9 @@ pub(super) fn migrate(
     marker: &Marker,
     options: &TablesOptions,
 ) -> Result<(), StoreError> {
-    if dir.is_of_0_1() {
+    let file = dir.path().join(MARKER_FILE);
+    let stored = std::fs::read_to_string(&file).map_err(|error| StoreError::io(&file, error))?;
+    if stored.starts_with(OLD_MARKER_START) {
         tracing::info!("migrating the tables of version 0.1; the node starts when that is done");
         remove_dir(&dir.data_dir())?;
         let space = FsDisk::read_only(dir.path()).space();
