@@ -33,12 +33,13 @@ mod gaps;
 mod ingest;
 mod lookup;
 mod manifest;
+mod migration;
 mod output;
 mod scan;
 mod sst;
 mod storage;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -60,8 +61,8 @@ use self::storage::{Caching, FileId, Storage, parse_file_name};
 use super::marker::TablesDir;
 use super::pacer::Pacer;
 use super::{
-    Batch, Direction, Engine, EngineStats, GarbageStats, KeyRange, Partition, Row, RowChange,
-    RowSource, RowView, Tables, TablesOptions, assert_bounds,
+    Batch, Direction, Engine, EngineStats, GarbageStats, KeyRange, Row, RowChange, RowSource,
+    RowView, Tables, TablesOptions, assert_bounds,
 };
 use crate::disk::{Disk, DiskSpace, DiskThread, ExecutionMode};
 use crate::{Entropy as _, StoreError, SystemEntropy};
@@ -188,15 +189,11 @@ impl Tree {
             Manifest::default().prepare(&storage)?;
             Manifest::install_prepared(&storage)?;
         }
-        let LoadedManifest { mut manifest, has_extension, are_copies_equal } =
-            Manifest::load(&storage)?;
+        let LoadedManifest { manifest, are_copies_equal } = Manifest::load(&storage)?;
         // Make sure that the loaded manifest is durable. The previous process may have been killed
         // after it renamed the manifest into place, but before it synced the directory.
         storage.sync_dir()?;
         let mut file_set = FileSet::new(&storage, &names, &manifest, options)?;
-        if !has_extension {
-            manifest.vital_rows = Arc::new(read_vital_rows(&storage, &manifest)?);
-        }
         if !are_copies_equal {
             // Rewrite the two copies of the manifest so that they are equal again. Skip this if the
             // disk is full, because a node must be able to start on a full disk. The next batch
@@ -502,32 +499,6 @@ impl Tree {
         let message = "cannot delete the old files: a backup or snapshot transfer still reads them";
         Err(StoreError::Engine { engine: Engine::Lsm.name(), message: message.to_owned() })
     }
-}
-
-/// Reads the vital rows, without which the node cannot even start a repair, from the table files.
-///
-/// The manifest normally has a copy of these rows. This function is needed for a manifest of
-/// version 0.2, which has none.
-fn read_vital_rows(
-    storage: &Storage,
-    manifest: &Manifest,
-) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StoreError> {
-    let mut rows = BTreeMap::new();
-    let is_vital = |partition: &&Partition| (storage.layout.is_vital)(partition.prefix());
-    // A vital row is one without which the node cannot even start a repair. This manifest has no
-    // copy of the vital rows yet, so the table files hold the only copy. Damage to them is
-    // therefore reported as corruption, just like damage to the manifest.
-    let unrecoverable = |error| match error {
-        StoreError::Damaged { file, detail } => StoreError::corrupt(file, 0, detail),
-        error => error,
-    };
-    for partition in manifest.partitions.keys().filter(is_vital) {
-        let mut scan = MergedScan::new(&manifest.runs, &ScanSpec::sequential(partition.range()));
-        while let Some(entry) = scan.next(storage).map_err(unrecoverable)? {
-            rows.extend(entry.value.map(|value| (entry.key.to_vec(), value.to_vec())));
-        }
-    }
-    Ok(rows)
 }
 
 /// Returns the runs that may have keys in `range`.

@@ -34,7 +34,7 @@ pub fn table_block(bytes: &[u8]) {
 
 /// Opens tables with a few real files and with `bytes` as their manifest, and reads all rows.
 pub fn table_manifest(bytes: &[u8]) {
-    if let Some((manifest, _)) = Manifest::decode(bytes) {
+    if let Some(manifest) = Manifest::decode(bytes) {
         assert!(Manifest::decode(&manifest.encode()).is_some(), "the encoder's output decodes");
     }
     let (disk, tables) = sample_tables();

@@ -3,10 +3,6 @@
 //! In memory the manifest is immutable, so a reader that holds one has a consistent snapshot. On
 //! disk it is one file in postcard, which a rename replaces atomically. No row can be read without
 //! the manifest, so it is stored twice. A change to these types changes the format of the tables.
-//!
-//! Version 0.2 must be able to open the tables again if an upgrade is rolled back. The fields that
-//! it does not know are therefore stored at the end of the file, as an [`Extension`], which version
-//! 0.2 ignores.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::block::Generation;
+use super::migration;
 use super::sst::SstFile;
 use super::storage::Storage;
 use crate::StoreError;
@@ -25,12 +22,6 @@ pub(in crate::tables) const MANIFEST_FILE: &str = "manifest";
 /// which its next version is written.
 pub(super) const MANIFEST_FILES: [(&str, &str); 2] =
     [(MANIFEST_FILE, "manifest.new"), ("manifest-copy", "manifest-copy.new")];
-
-/// The first bytes of a manifest that has lost ranges.
-///
-/// They are not a valid encoding of a number, so version 0.2 refuses such a manifest. That is
-/// intended: version 0.2 would otherwise serve outdated rows from the lost ranges.
-const HAS_LOST_RANGES: [u8; 10] = [0xff; 10];
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Manifest {
@@ -82,7 +73,8 @@ pub(super) struct LostRange {
 /// A [`LostRange`] as it is stored: its start, its end, and its other fields.
 type StoredLostRange = (Vec<u8>, Vec<u8>, bool, RunContents, bool);
 
-/// The fields of [`Manifest`] and [`Run`] that version 0.2 does not have.
+/// The second part of a stored manifest: the fields of [`Manifest`] and [`Run`] that are marked
+/// `serde(skip)`.
 #[derive(Serialize, Deserialize)]
 struct Extension {
     run_contents: Vec<RunContents>,
@@ -98,7 +90,7 @@ pub(super) enum RunContents {
     /// All rows that are not [history](RowLayout::is_history).
     State,
     History,
-    /// Rows of either kind. Such a run contains rows that version 0.2 wrote.
+    /// Rows of either kind. Only migrated tables have such runs.
     #[default]
     Mixed,
 }
@@ -260,22 +252,25 @@ impl Manifest {
             (first, _) => first?,
         };
         let invalid = || storage.corrupt(MANIFEST_FILE, 0, "invalid manifest");
-        let (manifest, has_extension) = Self::decode(&plain).ok_or_else(invalid)?;
-        Ok(LoadedManifest { manifest, has_extension, are_copies_equal })
+        let manifest = match Self::decode(&plain) {
+            Some(manifest) => manifest,
+            None => migration::convert_manifest(storage, &plain)?.ok_or_else(invalid)?,
+        };
+        Ok(LoadedManifest { manifest, are_copies_equal })
     }
 
-    /// Returns the manifest and whether it has an [`Extension`], or `None` if `plain` is invalid.
-    pub(super) fn decode(plain: &[u8]) -> Option<(Self, bool)> {
-        let plain = plain.strip_prefix(&HAS_LOST_RANGES).unwrap_or(plain);
-        let (mut manifest, rest) = postcard::take_from_bytes::<Self>(plain).ok()?;
+    /// Decodes the first part of a stored manifest, and also returns the bytes that follow it.
+    pub(super) fn decode_without_extension(plain: &[u8]) -> Option<(Self, &[u8])> {
+        let (manifest, rest) = postcard::take_from_bytes::<Self>(plain).ok()?;
         let has_its_inputs =
             |(position, run): (usize, &Run)| run.merge_inputs < manifest.runs.len() - position;
-        if !manifest.runs.iter().enumerate().all(has_its_inputs) {
-            return None;
-        }
-        if rest.is_empty() {
-            return Some((manifest, false));
-        }
+        let is_valid = manifest.runs.iter().enumerate().all(has_its_inputs);
+        is_valid.then_some((manifest, rest))
+    }
+
+    /// Returns the manifest, or `None` if `plain` is invalid.
+    pub(super) fn decode(plain: &[u8]) -> Option<Self> {
+        let (mut manifest, rest) = Self::decode_without_extension(plain)?;
         let extension: Extension = postcard::from_bytes(rest).ok()?;
         for (run, contents) in manifest.runs.iter_mut().zip(extension.run_contents) {
             run.contents = contents;
@@ -286,7 +281,7 @@ impl Manifest {
         }
         manifest.vital_rows = extension.vital_rows;
         manifest.damaged_files = extension.damaged_files;
-        Some((manifest, true))
+        Some(manifest)
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -300,8 +295,7 @@ impl Manifest {
             lost: self.lost.iter().map(encode_lost).collect(),
             damaged_files: self.damaged_files.clone(),
         };
-        let prefix = if self.lost.is_empty() { Vec::new() } else { HAS_LOST_RANGES.to_vec() };
-        postcard::to_extend(&(self, extension), prefix).expect("all lengths are known")
+        postcard::to_stdvec(&(self, extension)).expect("all lengths are known")
     }
 
     /// Writes this manifest beside the current one, for [`Self::install_prepared`].
@@ -327,12 +321,9 @@ impl Manifest {
     }
 }
 
-/// The manifest as loaded from disk, with flags for what must be fixed before it is used.
+/// The manifest as loaded from disk, and whether its two copies are equal.
 pub(super) struct LoadedManifest {
     pub(super) manifest: Manifest,
-    /// Whether the stored manifest has an `Extension`. If it has none, version 0.2 wrote it, and it
-    /// has no copy of the vital rows (the rows that a node needs to start a repair).
-    pub(super) has_extension: bool,
     pub(super) are_copies_equal: bool,
 }
 

@@ -4,6 +4,8 @@
 mod costs;
 mod damage;
 
+use std::collections::BTreeMap;
+
 use proptest::prelude::*;
 use rustix::io::Errno;
 

@@ -174,25 +174,36 @@ fn scrub_finds_a_filter_that_hides_a_row_and_no_row_is_lost() {
     assert_eq!(tables.get(&[1, 0, 0]), Ok(Some("row".into())));
 }
 
+/// Opens a copy of the files of `tables`, with `plain` as its manifest.
+fn open_with_manifest(disk: &MemoryDisk, tables: &LsmTables, plain: &[u8]) -> LsmTables {
+    let mut sealed = Vec::new();
+    tables.tree.storage.seal(MANIFEST_FILE, plain, &mut sealed);
+    let copy = disk.copy();
+    copy.put(MANIFEST_FILE, sealed);
+    open(&copy)
+}
+
 #[test]
-fn version_0_2_reads_the_manifest_unless_a_range_is_lost() {
+fn manifest_of_0_2_gets_vital_rows_and_mixed_runs() {
     let disk = filled_disk(&options());
     let tables = open(&disk);
-    let as_0_2 = || postcard::from_bytes::<Manifest>(&tables.tree.current().encode());
-    let mut rolled_back = Vec::new();
-    let plain = postcard::to_stdvec(&as_0_2().expect("the extension is ignored")).expect("encoded");
-    tables.tree.storage.seal(MANIFEST_FILE, &plain, &mut rolled_back);
-    let upgraded_again = disk.copy();
-    upgraded_again.put(MANIFEST_FILE, rolled_back);
-    let reopened = open(&upgraded_again);
+    let without_extension = postcard::to_stdvec(&*tables.tree.current()).expect("encoded");
+    let reopened = open_with_manifest(&disk, &tables, &without_extension);
     assert_eq!(reopened.tree.current().vital_rows, tables.tree.current().vital_rows);
     assert!(reopened.tree.current().runs.iter().all(|run| run.contents == RunContents::Mixed));
     reopened.write(numbered_batch(BATCHES)).expect("written");
     while merge_step(&reopened).expect("merged") {}
     assert_right_or_lost(&reopened, &rows_after(BATCHES + 1), &[]);
+}
 
+#[test]
+fn manifest_of_0_3_keeps_its_lost_ranges() {
+    let disk = filled_disk(&options());
+    let tables = open(&disk);
     tables.mark_lost(&KeyRange::with_prefix(&[1])).expect("marked");
-    assert!(as_0_2().is_err());
+    let with_prefix = [vec![0xff; 10], tables.tree.current().encode()].concat();
+    let reopened = open_with_manifest(&disk, &tables, &with_prefix);
+    assert_eq!(reopened.tree.current().lost_in(&KeyRange::all()), [KeyRange::with_prefix(&[1])]);
 }
 
 /// Returns tables with three rows, two of which are damaged. The first and the last row in key
