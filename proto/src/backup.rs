@@ -15,6 +15,7 @@
 
 mod chunk;
 mod manifest;
+pub mod migration;
 
 pub use chunk::{
     ArchivedEntry, Chunk, DataChunkRef, IndexEntry, KIND_COMPRESSED, StoredAsset, decode_chunk,
@@ -22,8 +23,8 @@ pub use chunk::{
 };
 pub use manifest::{
     AssetSection, BackupId, BackupIdError, BackupTotals, CHUNK_BYTES_MAX, ChunkName, ChunkRef,
-    FORMAT_VERSION, FORMAT_VERSION_0_1, GroupSection, LayerRef, MANIFEST_BYTES_MAX, Manifest,
-    RereadStats, SCHEMA, ShardRows, SourceCheckpoint, UserLayers, decode_manifest, encode_manifest,
+    FORMAT_VERSION, GroupSection, LayerRef, MANIFEST_BYTES_MAX, Manifest, RereadStats, SCHEMA,
+    ShardRows, SourceCheckpoint, UserLayers, decode_manifest, encode_manifest,
 };
 
 #[allow(

@@ -2,7 +2,7 @@
 //! gets its initial Raft state. The process uses no clock or randomness, so every bootstrap node
 //! gets the same result.
 
-mod version_0_1;
+mod migration;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,8 +11,7 @@ use bytes::Bytes;
 use chat::{Digest, Holder};
 use cluster_config::{AuditRecord, ClusterConfig, GroupId, NodeId, RestoreSpec, Slot};
 use proto::backup::{
-    Chunk, ChunkRef, DataChunkRef, FORMAT_VERSION_0_1, GroupSection, LayerRef, Manifest,
-    StoredAsset,
+    Chunk, ChunkRef, DataChunkRef, FORMAT_VERSION, GroupSection, LayerRef, Manifest, StoredAsset,
 };
 use proto::keys::{self, AuditId, Key};
 use proto::row;
@@ -289,8 +288,8 @@ impl BackupReader<'_> {
         section: &GroupSection,
         sink: RowSink<'_>,
     ) -> Result<(), Error> {
-        if self.manifest.version == FORMAT_VERSION_0_1 {
-            return self.read_shard_of_0_1(section, sink);
+        if self.manifest.version != FORMAT_VERSION {
+            return self.convert_shard(section, sink);
         }
         let id = section.group;
         let rows = section

@@ -468,7 +468,6 @@ impl BackupRepository {
     /// Reads a part of an asset list.
     pub(crate) fn read_assets(&self, chunk: &DataChunkRef) -> Result<Vec<StoredAsset>, Error> {
         match self.read(chunk)? {
-            Chunk::Assets(assets) => Ok(assets),
             Chunk::Changes(entries) => {
                 let values = entries.iter().filter_map(|(_, value)| value.as_deref());
                 let assets: Result<_, _> = values.map(decode_stored_asset).collect();

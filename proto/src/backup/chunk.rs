@@ -5,11 +5,11 @@ use chat::{AssetId, Digest};
 use prost::Message as _;
 
 use super::manifest::{CHUNK_BYTES_MAX, ChunkName, ChunkRef};
-use super::v1;
+use super::{migration, v1};
 use crate::DecodeError;
 
 const KIND_ROWS: u8 = 1;
-const KIND_ASSETS: u8 = 2;
+// Kind 2 is taken by `migration`.
 const KIND_ASSET_DATA: u8 = 3;
 const KIND_ENTRIES: u8 = 4;
 const KIND_CHANGES: u8 = 5;
@@ -23,8 +23,6 @@ pub const KIND_COMPRESSED: u8 = 7;
 pub enum Chunk {
     /// Table rows as key-value pairs, sorted by key.
     Rows(Vec<(Bytes, Bytes)>),
-    /// A list of assets, sorted by the key of their record. Only version 0.1 writes it.
-    Assets(Vec<StoredAsset>),
     /// A range of an asset's data.
     AssetData(Bytes),
     /// Raft log entries of shards. The entries of each group are in log order.
@@ -99,10 +97,6 @@ pub fn encode_chunk(chunk: &Chunk) -> Bytes {
                 &v1::Rows { rows: rows.iter().map(row).collect() }.encode_to_vec(),
             )
         }
-        Chunk::Assets(assets) => {
-            let assets = assets.iter().map(asset_to_wire).collect();
-            prefix_with_kind(KIND_ASSETS, &v1::Assets { assets }.encode_to_vec())
-        }
         Chunk::AssetData(bytes) => prefix_with_kind(KIND_ASSET_DATA, bytes),
         Chunk::Entries(entries) => {
             let entry = |entry: &ArchivedEntry| v1::Entry {
@@ -160,11 +154,6 @@ pub fn decode_chunk(bytes: Bytes) -> Result<Chunk, DecodeError> {
                 Err(DecodeError::new("chunk.rows", "keys are not in ascending order"))
             }
         }
-        KIND_ASSETS => {
-            let assets =
-                v1::Assets::decode(body).map_err(DecodeError::for_field("chunk.assets"))?.assets;
-            Ok(Chunk::Assets(assets.iter().map(asset_from_wire).collect::<Result<_, _>>()?))
-        }
         KIND_ASSET_DATA => Ok(Chunk::AssetData(body)),
         KIND_ENTRIES => {
             let entries =
@@ -175,7 +164,7 @@ pub fn decode_chunk(bytes: Bytes) -> Result<Chunk, DecodeError> {
         }
         KIND_CHANGES => decode_changes(body),
         KIND_INDEX => decode_index(body),
-        kind => Err(DecodeError::new("chunk.kind", format!("unknown chunk kind {kind}"))),
+        kind => migration::convert_chunk(kind, body),
     }
 }
 
@@ -231,7 +220,7 @@ fn asset_to_wire(stored: &StoredAsset) -> v1::Asset {
     }
 }
 
-fn asset_from_wire(asset: &v1::Asset) -> Result<StoredAsset, DecodeError> {
+pub(super) fn asset_from_wire(asset: &v1::Asset) -> Result<StoredAsset, DecodeError> {
     let wrong_length = |field| move |_| DecodeError::new(field, "wrong length");
     let chunk_ref = |chunk_ref: &v1::DataChunk| {
         let name = chunk_ref.name[..].try_into().map_err(wrong_length("chunk.assets.name"))?;
@@ -287,9 +276,11 @@ mod tests {
                 sha256: Digest([3; 32]),
                 chunks: chunks.clone(),
             });
+            for asset in assets {
+                prop_assert_eq!(decode_stored_asset(&encode_stored_asset(&asset)), Ok(asset));
+            }
             for chunk in [
                 Chunk::Rows(rows),
-                Chunk::Assets(assets.collect()),
                 Chunk::AssetData(Bytes::from_static(b"bytes")),
                 Chunk::Entries(entries),
             ] {

@@ -11,15 +11,13 @@ use bytes::Bytes;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::migration;
 use crate::DecodeError;
 
 /// Identifies the manifest format.
 pub const SCHEMA: &str = "synod/backup/v1";
 /// The format version that this build writes.
 pub const FORMAT_VERSION: u32 = 8;
-/// The format version of Synod 0.1. This build can still read such backups, but must convert their
-/// rows.
-pub const FORMAT_VERSION_0_1: u32 = 7;
 /// Maximum size of a manifest, which is read into memory at once. Enough for about 200,000 index
 /// chunks, each of which lists about a thousand chunks of rows.
 pub const MANIFEST_BYTES_MAX: u64 = 64 << 20;
@@ -70,10 +68,9 @@ pub struct GroupSection {
     pub users_index: u64,
     /// The number of rows.
     pub rows: u64,
-    /// The row chunks of group 0. In a backup of version 0.1, a shard's row chunks are listed here
-    /// too: conversations and the outbox first, then users and assets.
+    /// The chunks of rows that are in no layer. A new backup has them only for group 0.
     pub chunks: Vec<ChunkRef>,
-    /// The rows of a shard. Absent for group 0, in the log archive and in version 0.1.
+    /// The rows of a shard. Absent for group 0, in the log archive, and if they are in `chunks`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<ShardRows>,
 }
@@ -142,7 +139,7 @@ pub struct AssetSection {
     /// The result of checking the chunks that earlier backups wrote.
     #[serde(default, skip_serializing_if = "RereadStats::is_default")]
     pub reread: RereadStats,
-    /// The chunks that list the assets in version 0.1.
+    /// The chunks of the asset list that are in no layer. A new backup has none.
     pub chunks: Vec<ChunkRef>,
     /// The layers that hold the list of assets. No asset is in two layers, and there are no
     /// tombstones.
@@ -187,7 +184,7 @@ pub struct BackupTotals {
 pub struct Manifest {
     /// Always [`SCHEMA`].
     pub schema: String,
-    /// [`FORMAT_VERSION`] or [`FORMAT_VERSION_0_1`].
+    /// [`FORMAT_VERSION`], or an earlier one that [`migration`] describes.
     pub version: u32,
     /// The backup's id.
     pub id: BackupId,
@@ -279,7 +276,8 @@ pub fn decode_manifest(bytes: &[u8]) -> Result<Manifest, DecodeError> {
     // field.
     let found: Version =
         crate::json::from_slice(bytes).map_err(DecodeError::for_field("manifest"))?;
-    if found.schema != SCHEMA || ![FORMAT_VERSION, FORMAT_VERSION_0_1].contains(&found.version) {
+    let is_readable = found.version == FORMAT_VERSION || migration::is_readable(found.version);
+    if found.schema != SCHEMA || !is_readable {
         let found = format!(
             "found {} version {}, expected {SCHEMA} version {FORMAT_VERSION}: use the release \
              that wrote it",

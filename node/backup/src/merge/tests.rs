@@ -9,7 +9,8 @@ use chat::{
 };
 use cluster_config::{AdmissionState, ClusterId, NodeId, Slot, TokenKey};
 use control::identity;
-use proto::backup::{Chunk, FORMAT_VERSION_0_1, GroupSection, Manifest};
+use proto::backup::migration::FORMAT_VERSION_0_1;
+use proto::backup::{Chunk, GroupSection, Manifest};
 use proto::{Command, row};
 use shard::state::encode_applied;
 use store::NodeKey;

@@ -209,7 +209,8 @@ fn prune_removes_only_unreferenced_chunks() {
     let asset = chat::AssetId::new([1; 16]);
     let stored =
         StoredAsset { asset, size: 300, sha256: chat::Digest([0; 32]), chunks: data_chunks };
-    let assets = put(&repo, Chunk::Assets(vec![stored]));
+    let entry = (proto::keys::asset(asset), Some(proto::backup::encode_stored_asset(&stored)));
+    let assets = put(&repo, Chunk::Changes(vec![entry]));
     backup(&repo, "1", vec![shared, old], vec![]);
     backup(&repo, "2", vec![shared, new], vec![assets]);
     let left_over = fixture.chunk_path(&shared).with_extension("part");

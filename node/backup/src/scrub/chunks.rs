@@ -32,7 +32,7 @@ const STEPS_PER_PASS: u32 = 16;
 /// Before each backup, the scrub rereads at least this many bytes of chunks, which takes a second
 /// at the default rate. A small directory is thus checked completely at every backup.
 const BACKUP_REREAD_BYTES_MIN: u64 = 32 << 20;
-/// The file that holds the [`Progress`]. Version 0.2 uses a different file, `scrub.progress`.
+/// The file that holds the [`Progress`].
 const PROGRESS_FILE: &str = "scrub.cursor";
 
 /// How far the scrub of one directory has got.

@@ -2,14 +2,15 @@
 
 use bytes::Bytes;
 use chat::{AssetId, Digest};
+use proto::backup::migration::FORMAT_VERSION_0_1;
 use proto::backup::{
     ArchivedEntry, AssetSection, BackupTotals, Chunk, ChunkName, ChunkRef, DataChunkRef,
-    FORMAT_VERSION_0_1, GroupSection, IndexEntry, Manifest, RereadStats, SCHEMA, ShardRows,
-    SourceCheckpoint, StoredAsset, UserLayers, decode_chunk, decode_manifest, encode_chunk,
-    encode_manifest,
+    GroupSection, IndexEntry, Manifest, RereadStats, SCHEMA, ShardRows, SourceCheckpoint,
+    StoredAsset, UserLayers, decode_chunk, decode_manifest, encode_chunk, encode_manifest,
+    encode_stored_asset,
 };
 
-use super::{Sample, sample};
+use super::{Sample, retired, sample};
 
 pub(super) fn samples() -> Vec<Sample> {
     let row = |key: &'static [u8]| (Bytes::from_static(key), Bytes::from_static(b"value"));
@@ -20,11 +21,11 @@ pub(super) fn samples() -> Vec<Sample> {
         chunks,
     };
     let chunks = vec![DataChunkRef { name: ChunkName([4; 32]), bytes: 318 }];
-    let assets = Chunk::Assets(vec![asset(1, Some(chunks)), asset(2, None)]);
-    let chunk = |name, chunk: Chunk| {
-        let read = |bytes: &[u8]| decode_chunk(Bytes::copy_from_slice(bytes));
-        sample(name, chunk.clone(), encode_chunk(&chunk), read)
-    };
+    let listed = |it: StoredAsset| (proto::keys::asset(it.asset), Some(encode_stored_asset(&it)));
+    let mut assets = vec![listed(asset(1, Some(chunks))), listed(asset(2, None))];
+    assets.sort();
+    let read = |bytes: &[u8]| decode_chunk(Bytes::copy_from_slice(bytes));
+    let chunk = |name, chunk: Chunk| sample(name, chunk.clone(), encode_chunk(&chunk), read);
     let entry = |group, payload: &'static [u8]| {
         let payload = Bytes::from_static(payload);
         ArchivedEntry { group, index: 700, payload }
@@ -41,7 +42,7 @@ pub(super) fn samples() -> Vec<Sample> {
     let layered = layered_manifest();
     vec![
         chunk("rows", Chunk::Rows(vec![row(b"a"), row(b"b")])),
-        chunk("assets", assets),
+        retired("assets", Chunk::Changes(assets), read),
         chunk("piece", Chunk::AssetData(Bytes::from_static(b"bytes"))),
         sample("manifest", manifest.clone(), encode_manifest(&manifest), decode_manifest),
         chunk("entries", entries),

@@ -13,7 +13,7 @@ use crate::losses::RowKind;
 
 impl BackupReader<'_> {
     /// Version 0.1 stores two ascending runs of rows: the conversations, then the users.
-    pub(super) fn read_shard_of_0_1(
+    pub(super) fn convert_shard(
         &self,
         section: &GroupSection,
         sink: RowSink<'_>,
