@@ -4,12 +4,13 @@
 //! `frozen_formats/VERSION.tar.gz` holds that data, with the responses that the release gave. **An
 //! archive never changes.** To add the archive of a new version, run `SYNOD_FREEZE=1 cargo test
 //! --workspace --test binary frozen_formats`. The keys in an archive are not used for anything
-//! else.
+//! else. These archives hold one node; those of [`clusters`] hold three.
 //!
 //! Certificates, sessions and events expire, so every process runs at a fixed date.
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
+mod clusters;
 #[path = "frozen_formats/write.rs"]
 mod write;
 
@@ -89,23 +90,7 @@ struct Site {
 impl Site {
     fn new(unix_seconds: u64, config: &str) -> Site {
         let dir = TestHome::new();
-        let behind = dir.path.join("behind");
-        let wrapper = dir.path.join("synod");
-        let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
-        File::create(&behind).and_then(|it| it.set_len(now - unix_seconds)).expect("a sparse file");
-        let library = build_clock_library(&dir);
-        let binary = &dir.binary;
-        let script = format!(
-            "#!/bin/sh\nLD_PRELOAD={library:?} CLOCK_BEHIND_FILE={behind:?} exec {binary:?} \"$@\"\n"
-        );
-        // Write the script from a separate process. If this process opened it for writing, a child
-        // spawned by another thread could inherit the descriptor, and a file that is open for
-        // writing cannot be executed.
-        let mut tee = std::process::Command::new("sh");
-        tee.args(["-c", "printf %s \"$0\" >\"$1\"", &script]).arg(&wrapper);
-        assert!(tee.status().expect("sh runs").success());
-        fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).expect("it exists");
-        let home = Home::create(&wrapper, &dir.path, Polling::TEST).expect("writable");
+        let home = home_at(&dir, &dir.binary, unix_seconds);
         let plain = free();
         let config = format!("plain = \"{plain}\"\n{config}");
         let node = TestNode::new(&home, 1, [free(), free(), free()], &config);
@@ -199,6 +184,33 @@ impl Site {
         assert_eq!(send("first"), Some(1));
         assert!(send("after the upgrade") > Some(1));
     }
+}
+
+/// Returns a home in `dir` that runs `binary` with the clock set back to `unix_seconds`.
+fn home_at(dir: &TestHome, binary: &Path, unix_seconds: u64) -> Home {
+    let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
+    let behind = File::create(dir.path.join("behind"));
+    behind.and_then(|it| it.set_len(now - unix_seconds)).expect("a sparse file");
+    let wrapper = wrap_binary(dir, binary, "synod");
+    Home::create(&wrapper, &dir.path, Polling::TEST).expect("writable")
+}
+
+/// Writes the script `name`, which runs `binary` with the clock that [`home_at`] has set for `dir`.
+fn wrap_binary(dir: &TestHome, binary: &Path, name: &str) -> PathBuf {
+    let behind = dir.path.join("behind");
+    let wrapper = dir.path.join(name);
+    let library = build_clock_library(dir);
+    let script = format!(
+        "#!/bin/sh\nLD_PRELOAD={library:?} CLOCK_BEHIND_FILE={behind:?} exec {binary:?} \"$@\"\n"
+    );
+    // Write the script from a separate process. If this process opened it for writing, a child
+    // spawned by another thread could inherit the descriptor, and a file that is open for
+    // writing cannot be executed.
+    let mut tee = std::process::Command::new("sh");
+    tee.args(["-c", "printf %s \"$0\" >\"$1\"", &script]).arg(&wrapper);
+    assert!(tee.status().expect("sh runs").success());
+    fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).expect("it exists");
+    wrapper
 }
 
 /// Returns whether `actual` equals `expected`, ignoring what later versions have added: new fields,
