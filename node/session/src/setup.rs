@@ -185,7 +185,7 @@ async fn read_initial_heads(
     // acknowledged, and that message would later be delivered as new.
     let read = read_conversations(context, recency, &ReadLastSeqs {}, all).await?;
     let heads = read.outputs.into_iter().filter_map(|(id, last)| Some((id, last?))).collect();
-    Ok((heads, list.unavailable.into_iter().flatten().chain(read.unavailable).collect()))
+    Ok((heads, read.unavailable))
 }
 
 /// The state with which an authenticated session starts.
@@ -365,7 +365,7 @@ async fn read_positions(
     let recent = loaded_ids().take(RECENT_CONVERSATIONS_MAX).collect();
     Ok(LoadedPositions {
         fresh,
-        unavailable: list.unavailable.into_iter().flatten().chain(result.unavailable).collect(),
+        unavailable: result.unavailable,
         is_whole_list: list.is_whole_list,
         confirms_changes: list.confirms_changes,
         positions,

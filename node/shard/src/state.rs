@@ -22,7 +22,6 @@
 //! other nodes. The only task is [`Outbox`], which only resends the commands that the state lists
 //! as pending.
 
-mod activity_0_2;
 mod applied;
 mod apply_run;
 mod asset_state;
@@ -52,10 +51,9 @@ mod state_machine;
 mod targets;
 mod threads;
 
-pub(crate) use activity_0_2::ActiveIndex;
-pub use activity_0_2::ActivityChange;
 pub use applied::{decode_applied, decode_owned_slots, encode_applied, rebase_applied_row};
 pub(crate) use damage::retry_after_damage;
+pub(crate) use dormancy::migration::{WAKING_LEVEL, marked_conversations};
 pub use event::{Audience, EventBatch, ShardEvent, ShardListener};
 pub use feed::ShardFeed;
 pub use install::is_installing;

@@ -230,10 +230,6 @@ impl<P: ShardListener> ShardListener for TracingListener<P> {
         self.listener.on_no_ops(group, ranges);
     }
 
-    fn on_activity(&self, group: GroupId, changes: &[crate::state::ActivityChange]) {
-        self.listener.on_activity(group, changes);
-    }
-
     fn on_resized(&self, group: GroupId, bytes: i64) {
         self.listener.on_resized(group, bytes);
     }

@@ -13,14 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chat::UserId;
-use cluster_config::FeatureLevel;
 use futures::FutureExt as _;
 use futures::future::join;
 use futures::stream::{self, StreamExt as _};
 use parking_lot::Mutex;
 use runtime::clock::Clock;
 use shard::meta::cluster_view::ClusterView;
-use shard::read::conversation_lists::{activity_0_2, make_idle_entries_dormant};
+use shard::read::conversation_lists::{make_idle_entries_dormant, migration};
 use shard::read::query::{LocalShard, Shards};
 use tokio::task::yield_now;
 use tokio::time::sleep;
@@ -35,7 +34,7 @@ const CONCURRENT_LISTS: usize = 16;
 pub struct DormancyWorker {
     /// Reads and writes any shard.
     pub shards: Shards,
-    /// The cluster's leaders and its feature level.
+    /// Which shards this node leads.
     pub cluster: ClusterView,
     /// Wall time.
     pub clock: Arc<dyn Clock>,
@@ -51,25 +50,17 @@ impl DormancyWorker {
         let lists = due
             .for_each_concurrent(CONCURRENT_LISTS, |due| self.attend_to(due, &in_progress))
             .boxed();
-        let upgrade = async {
-            loop {
-                activity_0_2::finish_upgrade(&self.shards, &self.cluster).await;
-                sleep(INTERVAL).await;
-            }
-        };
-        join(lists, upgrade).await;
+        join(lists, migration::replace_marks(&self.shards, &self.cluster)).await;
     }
 
     /// Takes the lists that are due for processing, and adds their users to the set `in_progress`.
     fn take_due_lists(&self, in_progress: &mut BTreeSet<UserId>) -> Vec<(LocalShard, UserId)> {
         let mut due = Vec::new();
-        if self.cluster.level() >= FeatureLevel::THIRD {
-            for shard in self.shards.all_local() {
-                let is_leader = self.cluster.is_leader(shard.slots().start);
-                let users = shard.crowded_lists().take_due(is_leader, in_progress);
-                in_progress.extend(users.iter().cloned());
-                due.extend(users.into_iter().map(|user| (shard.clone(), user)));
-            }
+        for shard in self.shards.all_local() {
+            let is_leader = self.cluster.is_leader(shard.slots().start);
+            let users = shard.crowded_lists().take_due(is_leader, in_progress);
+            in_progress.extend(users.iter().cloned());
+            due.extend(users.into_iter().map(|user| (shard.clone(), user)));
         }
         due
     }

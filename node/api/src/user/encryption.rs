@@ -125,9 +125,7 @@ pub(crate) async fn group_info(
         epoch: group.epoch.0,
         sequence: group.seq.0,
         group_info: scalars::Base64(STANDARD.encode(&group.info)),
-        handshake_hidden: history.is_some_and(|history| {
-            group.seq < history.deliverable_from.unwrap_or(history.visible_from)
-        }),
+        handshake_hidden: history.is_some_and(|history| group.seq < history.deliverable_from),
     }))
 }
 

@@ -15,21 +15,20 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
-use std::ops::Range;
 use std::sync::Arc;
 
 use auth::tokens::Identity;
 use chat::{ConversationId, Device, ListIndex, ListVersion, Seq, Timestamp};
 use delivery::resume::{AppliedIndexes, RecentChanges};
-use proto::{Problem, ProblemCode};
+use proto::Problem;
 use serde::{Deserialize, Serialize};
-use shard::read::conversation_lists::activity_0_2::find_active;
+use shard::read::conversation_lists::migration::ActiveConversations;
 use shard::read::conversation_lists::{SortKey, live_entries, start_read_barriers};
 use shard::read::query::{LocalShard, QueryError, QueryServer, Recency, ShardRequest};
 use store::StoreError;
 use store::tables::Direction;
 
-use super::batch::{self, READ_TIMEOUT};
+use super::batch;
 use crate::SessionContext;
 use crate::setup::RECENT_CONVERSATIONS_MAX;
 
@@ -64,9 +63,6 @@ pub(crate) struct ConversationList {
     /// Whether the read of the user's shard was linearizable.
     #[serde(skip)]
     pub(crate) is_fresh: bool,
-    /// During an upgrade from version 0.2, the slots whose active conversations are unknown.
-    #[serde(skip)]
-    pub(crate) unavailable: Vec<Range<u16>>,
 }
 
 /// The details of one conversation that the connection must check for messages to deliver.
@@ -87,20 +83,20 @@ struct BacklogCursor {
     undelivered: Option<SortKey>,
 }
 
-/// A query that reads a [`ConversationList`]. The field `active` is explained at [`live_entries`].
+/// A query that reads a [`ConversationList`].
 #[derive(Serialize, Deserialize)]
 struct ReadList {
     identity: Identity,
     since: Option<Arc<AppliedIndexes>>,
     /// Conversations to include in any case.
     required: BTreeSet<ConversationId>,
-    active: Option<Vec<ConversationId>>,
     backlog: BacklogCursor,
+    active: ActiveConversations,
 }
 
 impl ShardRequest for ReadList {
     const NAME: &'static str = "session_conversation_list";
-    type Output = Option<ConversationList>;
+    type Output = ConversationList;
 
     fn target_slot(&self) -> u16 {
         self.identity.user.slot()
@@ -112,11 +108,9 @@ impl ReadList {
         &self,
         shard: &LocalShard,
         recent: &RecentChanges,
-    ) -> Result<Option<ConversationList>, QueryError> {
+    ) -> Result<ConversationList, QueryError> {
         let user = &self.identity.user;
-        let Some(live) = live_entries(shard, user, self.active.as_deref())? else {
-            return Ok(None);
-        };
+        let live = live_entries(shard, user)?;
         let device = shard.device(user, self.identity.device)?;
         let since = self.since.as_deref();
         let has_changed =
@@ -155,7 +149,7 @@ impl ReadList {
             let may_be_new = has_changed(id) != Some(false) || self.required.contains(&id);
             list.conversations.insert(id, Candidate { start, may_be_new });
         }
-        Ok(Some(list))
+        Ok(list)
     }
 
     /// Adds to `found` one page of the conversations in which the device may have missed something,
@@ -261,36 +255,26 @@ pub(crate) async fn read_list(
     required: BTreeSet<ConversationId>,
 ) -> Result<ConversationList, Problem> {
     let backlog = BacklogCursor::default();
-    let active = (!context.shards.may_have_active_conversations()).then(Vec::new);
-    let mut read = ReadList { identity: identity.clone(), since, required, active, backlog };
+    let active = ActiveConversations::default();
+    let mut read = ReadList { identity: identity.clone(), since, required, backlog, active };
     start_read_barriers(&context.shards, &identity.user, wanted);
     let mut recency = wanted;
     let mut list = call(context, &mut recency, &read).await?;
-    let mut unavailable = Vec::new();
-    if list.is_none() {
-        let timeout = Some(READ_TIMEOUT);
-        let active = find_active(&context.shards, &identity.user, wanted, timeout).await?;
-        (read.active, unavailable) = (Some(active.ids), active.unavailable);
-        recency = recency.renewed();
-        list = call(context, &mut recency, &read).await?;
-    }
-    let no_answer = || Problem::from_code(ProblemCode::Internal);
-    let mut list = list.ok_or_else(no_answer)?;
     while let Some(cursor) = list.more {
         read.backlog = cursor;
-        let page = call(context, &mut Recency::Monotonic, &read).await?.ok_or_else(no_answer)?;
+        let page = call(context, &mut Recency::Monotonic, &read).await?;
         list.conversations.extend(page.conversations);
         list.more = page.more;
     }
     let is_fresh = recency != Recency::Monotonic;
-    Ok(ConversationList { is_fresh, unavailable, ..list })
+    Ok(ConversationList { is_fresh, ..list })
 }
 
 async fn call(
     context: &SessionContext,
     recency: &mut Recency,
     read: &ReadList,
-) -> Result<Option<ConversationList>, Problem> {
+) -> Result<ConversationList, Problem> {
     let answer = |shard: LocalShard| ready(read.answer(&shard, &context.recent_activity));
     batch::call(context, recency, read, answer).await
 }

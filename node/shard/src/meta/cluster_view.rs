@@ -9,7 +9,7 @@ use cluster_config::{ClusterConfig, FeatureLevel, NodeState, Settings, Slot};
 use raft::{GroupId, NodeId, Raft};
 
 use super::config_watch::ClusterConfigWatch;
-use crate::read::query::Shards;
+use crate::read::query::{LocalShard, Shards};
 use crate::work_queue::LeaderSlots;
 
 /// The cluster as this node sees it now. Every answer comes from memory and may be stale. Cheap to
@@ -39,6 +39,11 @@ impl ClusterView {
     /// Returns whether this node leads the shard of `slot`.
     pub fn is_leader(&self, slot: u16) -> bool {
         self.status.is_leader(slot)
+    }
+
+    /// Returns the Raft term in which this node leads `shard`, or `None` if it does not lead it.
+    pub(crate) fn leader_term(&self, shard: &LocalShard) -> Option<u64> {
+        self.status.leader_term(shard)
     }
 
     /// Returns the current cluster config.
@@ -108,6 +113,7 @@ trait NodeStatus: Send + Sync {
     fn config(&self) -> Arc<ClusterConfig>;
     fn settings(&self) -> Settings;
     fn is_leader(&self, slot: u16) -> bool;
+    fn leader_term(&self, shard: &LocalShard) -> Option<u64>;
     fn leader_slots(&self) -> LeaderSlots;
     fn is_local(&self, slot: u16) -> bool;
 }
@@ -135,6 +141,11 @@ impl NodeStatus for LiveStatus {
 
     fn is_leader(&self, slot: u16) -> bool {
         self.leads(self.config().shard_of(Slot(slot)))
+    }
+
+    fn leader_term(&self, shard: &LocalShard) -> Option<u64> {
+        let status = self.raft.group(shard.group())?.status();
+        status.is_leader.then_some(status.term)
     }
 
     fn leader_slots(&self) -> LeaderSlots {

@@ -9,12 +9,12 @@
 //! those updates. In case this node fails before it has done so, the conversation's shard makes the
 //! same idempotent updates through its outbox.
 
-pub mod activity_0_2;
 mod adders;
 mod crowded;
 mod dormancy;
 mod listing;
 mod live;
+pub mod migration;
 mod names;
 mod summary;
 mod token;
@@ -81,8 +81,7 @@ pub struct NewEntry {
     /// Whether another user added the list's owner without being asked to. Such an entry counts
     /// against the limit on how fast other users may add conversations to the list.
     pub is_unsolicited: bool,
-    /// The user who added the list's owner to the conversation. Only set if `is_unsolicited` is,
-    /// and `None` below feature level 3.
+    /// The user who added the list's owner to the conversation. Only set if `is_unsolicited` is.
     pub adder: Option<Adder>,
 }
 
@@ -91,7 +90,7 @@ pub struct NewEntry {
 pub struct UnsolicitedMembers {
     /// The ids of these members, as returned by [`ConversationLists::check_group_rate`].
     pub users: BTreeSet<UserId>,
-    /// The user who has added these members. `None` below feature level 3.
+    /// The user who has added these members.
     pub adder: Option<Adder>,
 }
 
@@ -153,8 +152,6 @@ pub fn register_queries(server: &QueryServer) {
     server.register::<Batch<ReadInitialCursor>>();
     server.register::<Batch<adders::ReadAdditions>>();
     server.register::<Batch<adders::ReadUnused>>();
-    server.register::<activity_0_2::ReadActive>();
-    server.register::<activity_0_2::ReadNoneActive>();
     server.register::<Batch<dormancy::ReadLastUse>>();
     server.register::<Batch<dormancy::ReadSummaryUpdate>>();
     server.register::<Batch<names::ReadTitle>>();
@@ -162,6 +159,7 @@ pub fn register_queries(server: &QueryServer) {
     server.register::<window::ReadWindow>();
     server.register::<Batch<summary::ReadState>>();
     server.register::<Batch<summary::ReadSummary>>();
+    migration::register_queries(server);
 }
 
 /// Checks, updates and scans the conversation lists of users.
@@ -388,9 +386,8 @@ impl ConversationLists {
             ListWindow::read(&self.shards, user, Selection::Nothing, recency, Some(START_TIMEOUT))
                 .await?;
         let is_only_device = !window.has_session;
-        let mut start = ListStart { is_only_device, deferred_slots: window.unavailable.clone() };
-        let ids = window.live.iter().map(|entry| entry.id);
-        let mut ids: Vec<ConversationId> = ids.filter(|id| !window.is_unavailable(*id)).collect();
+        let mut start = ListStart { is_only_device, deferred_slots: Vec::new() };
+        let mut ids = Vec::from_iter(window.live.iter().map(|entry| entry.id));
         if let Some(first_left_out) = ids.get(START_SEQS_MAX) {
             start.deferred_slots.push(first_left_out.slot()..SLOTS);
             ids.truncate(START_SEQS_MAX);

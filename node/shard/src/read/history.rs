@@ -168,11 +168,8 @@ pub struct VisibleHistory {
     pub last_seq: Seq,
     /// Where the history that the user may see starts.
     pub visible_from: Seq,
-    /// See [`ConversationHead::deliverable_from`]. `None` if a node of version 0.2 answered,
-    /// because that version does not send this field. On such a node, the value would equal
-    /// `visible_from`.
-    #[serde(default)]
-    pub deliverable_from: Option<Seq>,
+    /// See [`ConversationHead::deliverable_from`].
+    pub deliverable_from: Seq,
     /// The range of expired messages that the user would otherwise be allowed to read, as its first
     /// and last seq. The range may be empty.
     pub expired: (Seq, Seq),
@@ -261,7 +258,7 @@ pub fn visible_history(
     let last_seq = head.last_seq;
     let last_change = head.last_change;
     let has_patches = head.has_patches();
-    let deliverable_from = Some(head.deliverable_from(&member));
+    let deliverable_from = head.deliverable_from(&member);
     let kind = Arc::new(head.kind);
     Ok(Some(VisibleHistory {
         id,

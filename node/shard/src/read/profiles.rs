@@ -67,8 +67,7 @@ impl Identity {
 pub struct Profile {
     /// `None` if there is no such user.
     state: Option<AccountState>,
-    /// Who created the account. `None` if there is no such user, or a node of version 0.2 has answered.
-    #[serde(default)]
+    /// Who created the account. `None` if there is no such user.
     pub origin: Option<chat::AccountOrigin>,
     /// The name that other users see.
     pub display_name: String,
@@ -76,7 +75,6 @@ pub struct Profile {
     pub issuer_name: Option<IssuerName>,
     /// The time at which each undated token was first presented. A token is undated if it comes
     /// from the external issuer and does not say when it was issued.
-    #[serde(default)]
     pub undated_tokens: UndatedTokens,
     /// The devices that have a session, without their initial cursors and key packages.
     devices: Vec<(DeviceId, Device)>,

@@ -15,7 +15,6 @@ mod server;
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 use proto::{Problem, ProblemCode};
@@ -171,8 +170,6 @@ struct ShardsState {
     replicas: Replicas,
     /// The names of the requests that this node answers for other nodes.
     registered: RwLock<BTreeSet<&'static str>>,
-    /// See [`Shards::may_have_active_conversations`].
-    may_have_active: AtomicBool,
 }
 
 enum Replicas {
@@ -219,22 +216,7 @@ impl Shards {
     }
 
     fn with_replicas(router: Router, replicas: Replicas) -> Self {
-        // Version 0.2 marked changed conversations as "active", and such marks may be left over
-        // after an upgrade. Only a real cluster can have been upgraded from that version, so the
-        // fake clusters of tests have none.
-        let may_have_active = AtomicBool::new(matches!(replicas, Replicas::Cluster(_)));
-        let registered = RwLock::default();
-        Self(Arc::new(ShardsState { router, replicas, registered, may_have_active }))
-    }
-
-    /// Returns whether some conversation may have changed without notifying its members'
-    /// conversation lists, as [in version 0.2](super::conversation_lists::activity_0_2).
-    pub fn may_have_active_conversations(&self) -> bool {
-        self.0.may_have_active.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn record_no_active_conversations(&self) {
-        self.0.may_have_active.store(false, Ordering::Release);
+        Self(Arc::new(ShardsState { router, replicas, registered: RwLock::default() }))
     }
 
     /// Returns the router, which proposes commands.

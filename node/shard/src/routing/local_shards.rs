@@ -34,9 +34,7 @@ use tokio::sync::watch;
 
 use super::router::SlotOwners;
 use crate::read::conversation_lists::{CrowdedLists, DormancyLimits};
-use crate::state::{
-    ActiveIndex, ActivityChange, EventBatch, ShardEvent, ShardListener, ShardReader,
-};
+use crate::state::{EventBatch, ShardEvent, ShardListener, ShardReader};
 use local_tables::LocalTables;
 
 /// Read access to one shard of this node. Cheap to clone.
@@ -53,7 +51,6 @@ struct LocalShardState {
     released: Arc<AtomicBool>,
     applied_index: AtomicU64,
     growth_bytes: AtomicI64,
-    active: ActiveIndex,
     crowded: CrowdedLists,
 }
 
@@ -77,7 +74,6 @@ impl LocalShard {
             released,
             applied_index,
             growth_bytes,
-            active: ActiveIndex::default(),
             crowded: CrowdedLists::new(dormancy),
         }))
     }
@@ -110,29 +106,6 @@ impl LocalShard {
     /// The shard's leader adds this to the size from its last scan.
     pub fn growth_bytes(&self) -> i64 {
         self.0.growth_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Returns the index of the conversations that version 0.2 marked as active because they had
-    /// changed. The first call reads them from the tables.
-    ///
-    /// # Errors
-    /// On a storage error.
-    pub(crate) fn active_index(&self) -> Result<&ActiveIndex, store::StoreError> {
-        self.0.active.load(&self.0.reader, self.slots(), false)?;
-        Ok(&self.0.active)
-    }
-
-    /// Like [`Self::active_index`], but omits the conversations whose rows were lost to damage.
-    /// They also stay omitted in all later calls.
-    ///
-    /// It is meant for a shard that has no other replica. There, one bad block on disk would
-    /// otherwise make the conversation list of every user fail.
-    ///
-    /// # Errors
-    /// On a storage error other than damage.
-    pub(crate) fn active_index_without_lost_rows(&self) -> Result<&ActiveIndex, store::StoreError> {
-        self.0.active.load(&self.0.reader, self.slots(), true)?;
-        Ok(&self.0.active)
     }
 
     /// Returns this replica's *crowded* conversation lists: the lists that may have many live
@@ -413,11 +386,6 @@ impl ShardListener for LocalShards {
                 shard.0.crowded.record_addition(user);
             }
         }
-    }
-
-    fn on_activity(&self, group: GroupId, changes: &[ActivityChange]) {
-        let shard = self.0.state.read().replicas.get(&group).cloned();
-        shard.inspect(|shard| shard.0.active.apply(changes));
     }
 
     fn on_resized(&self, group: GroupId, bytes: i64) {

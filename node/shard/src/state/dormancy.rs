@@ -11,6 +11,8 @@
 //!   as a dormant member.
 //! * A wake for the entry is in flight.
 
+pub(super) mod migration;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -18,12 +20,10 @@ use chat::{
     ApplyResult, CommitInfo, ConversationId, Event, OutboxOp, Outcome, Refusal, Timestamp,
     UserHash, UserId, WakeId,
 };
-use cluster_config::FeatureLevel;
 use proto::{ActivityStep, Wake, keys, row};
 use raft::{FatalError, GroupId};
 use store::tables::Tables;
 
-use super::activity_0_2;
 use super::applied::OutboxCounters;
 use super::executor::CachedConversation;
 use super::pending_batch::PendingBatch;
@@ -102,12 +102,12 @@ impl Dormancy<'_> {
         // Nearly every message takes this early return.
         if !has_changed || self.cached.dormant.as_ref().is_some_and(BTreeSet::is_empty) {
             self.repeat_recent_wake();
-        } else if self.follows_version_0_2() {
-            activity_0_2::record_change(self.tables, self.pending, self.id, self.cached, applied)?;
+        } else if migration::handles_change(&self, is_new) {
+            migration::record_change(&mut self, applied)?;
         } else if is_new {
             self.store(BTreeSet::new());
         } else {
-            self.wake_after(applied)?;
+            self.wake_after(applied);
         }
         Ok(())
     }
@@ -123,76 +123,61 @@ impl Dormancy<'_> {
         }
         let mut dormant = match self.cached.dormant.clone() {
             Some(dormant) => dormant,
-            None if activity_0_2::remove_mark(self.tables, self.pending, self.id)? => {
-                self.wake(self.members());
-                BTreeSet::new()
-            }
-            None => self.members().iter().map(UserHash::new).collect(),
+            None => migration::dormant_members(&mut self)?,
         };
         dormant.insert(UserHash::new(member));
         self.store(dormant);
         Ok(Outcome::Accepted(CommitInfo { at: self.at, ..CommitInfo::default() }))
     }
 
-    /// Applies a [`proto::Command::SetActivity`].
-    ///
-    /// Below feature level 3, every step behaves as in version 0.2. From level 3 on, the step
-    /// `Activate` wakes the list entries of all members, and the other steps do nothing. Upgrades,
-    /// restores and repairs use `Activate`.
+    /// Applies a [`proto::Command::SetActivity`], with which a repair or a recovery wakes the list
+    /// entries of all members, dormant or not.
     pub(super) fn set_activity(mut self, step: ActivityStep) -> Result<(), FatalError> {
-        if !self.can_be_dormant() {
-            return Ok(());
-        }
-        if self.follows_version_0_2() {
-            return activity_0_2::take_step(self.tables, self.pending, self.id, self.cached, step);
-        }
-        if step == ActivityStep::Activate {
-            activity_0_2::remove_mark(self.tables, self.pending, self.id)?;
+        if self.can_be_dormant() && migration::apply_step(&mut self, step)? {
             self.wake(self.members());
             self.store(BTreeSet::new());
         }
         Ok(())
     }
 
-    /// Wakes dormant members' list entries after a command. This applies to the members who can see
-    /// the command's change, and to the users whom the command has removed from the conversation.
-    fn wake_after(&mut self, applied: &ApplyResult) -> Result<(), FatalError> {
+    /// Wakes the list entries of the dormant members who can see a command's change.
+    fn wake_after(&mut self, applied: &ApplyResult) {
+        // A private change (one that no other member can see) wakes only the list entry of the user
+        // who made it. Suppose that Ann hides her read receipts and reads a message. If that woke
+        // Ben's entry, his list would reveal when she read it.
+        let only = private_to(applied).map(UserHash::new);
+        if let Some(dormant) = &self.cached.dormant
+            && only.is_none_or(|user| dormant.contains(&user))
+        {
+            let dormant = dormant.clone();
+            self.wake_dormant(self.affected_users(applied), dormant, only);
+        }
+    }
+
+    /// Returns the members, and the users whom the command has removed from the conversation.
+    fn affected_users(&self, applied: &ApplyResult) -> Vec<UserId> {
         let removed = applied.outbox.iter().filter_map(|op| match op {
             OutboxOp::RemoveFromList { user, .. } => Some(user.clone()),
             _ => None,
         });
-        // A private change (one that no other member can see) wakes only the list entry of the user
-        // who made it. Suppose that Ann hides her read receipts and reads a message. If that woke
-        // Ben's entry, his list would reveal when she read it.
-        let mut only = private_to(applied).map(UserHash::new);
-        if let (Some(dormant), Some(reader)) = (&self.cached.dormant, only)
-            && !dormant.contains(&reader)
-        {
-            return Ok(());
-        }
-        let users = self.members().into_iter().chain(removed);
-        let users = Vec::from_iter(users.map(|user| (UserHash::new(&user), user)));
-        // If the conversation has no stored set of dormant members, it dates from version 0.2. That
-        // version stored a summary in every member's list, so all members count as dormant.
-        //
-        // Version 0.2 may also have marked the conversation as active, which means that all those
-        // summaries are out of date. All entries must then be woken, even if only one member can
-        // see this change.
-        let mut dormant = match self.cached.dormant.clone() {
-            Some(dormant) => dormant,
-            None => {
-                if activity_0_2::remove_mark(self.tables, self.pending, self.id)? {
-                    only = None;
-                }
-                users.iter().map(|(hash, _)| *hash).collect()
-            }
-        };
+        self.members().into_iter().chain(removed).collect()
+    }
+
+    /// Wakes those of `users` who are in `dormant`, or `only` one of them. Stores who stays dormant.
+    fn wake_dormant(
+        &mut self,
+        mut users: Vec<UserId>,
+        mut dormant: BTreeSet<UserHash>,
+        only: Option<UserHash>,
+    ) {
         let can_see = |hash: &UserHash| only.is_none_or(|only| only == *hash);
-        let woken = users.into_iter().filter(|(hash, _)| can_see(hash) && dormant.contains(hash));
-        self.wake(woken.map(|(_, user)| user).collect());
+        users.retain(|user| {
+            let hash = UserHash::new(user);
+            can_see(&hash) && dormant.contains(&hash)
+        });
+        self.wake(users);
         dormant.retain(|hash| !can_see(hash));
         self.store(dormant);
-        Ok(())
     }
 
     /// Wakes this conversation's dormant entry in the list of each of `users`.
@@ -247,11 +232,5 @@ impl Dormancy<'_> {
     /// always live, because a channel has too many members to wake them all.
     fn can_be_dormant(&self) -> bool {
         self.cached.state.as_ref().is_some_and(|state| !state.head.is_channel())
-    }
-
-    /// Returns whether another replica may still run version 0.2. If so, this one must write the
-    /// same rows as that version.
-    fn follows_version_0_2(&self) -> bool {
-        self.cached.dormant.is_none() && self.pending.level < FeatureLevel::THIRD.0
     }
 }

@@ -186,12 +186,6 @@ pub trait ShardListener: Send + Sync {
         let _ = (group, ranges);
     }
 
-    /// Receives the changes that a batch made to the set of active conversations, which version 0.2
-    /// uses. Called before the events of that batch are published.
-    fn on_activity(&self, group: GroupId, changes: &[super::ActivityChange]) {
-        let _ = (group, changes);
-    }
-
     /// Called with the net growth that a batch caused: the bytes of the messages that it stored,
     /// minus the bytes of the content that it erased.
     fn on_resized(&self, group: GroupId, bytes: i64) {
@@ -261,10 +255,6 @@ impl ShardListener for Vec<Box<dyn ShardListener>> {
 
     fn on_no_ops(&self, group: GroupId, ranges: &[super::NoOpRange]) {
         self.iter().for_each(|listener| listener.on_no_ops(group, ranges));
-    }
-
-    fn on_activity(&self, group: GroupId, changes: &[super::ActivityChange]) {
-        self.iter().for_each(|listener| listener.on_activity(group, changes));
     }
 
     fn on_resized(&self, group: GroupId, bytes: i64) {

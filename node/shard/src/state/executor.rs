@@ -40,9 +40,6 @@ pub(super) struct CachedConversation {
     /// See [`proto::keys::Key::DormantMembers`].
     pub(super) dormant: Option<BTreeSet<UserHash>>,
     pub(super) recent_wake: Option<RecentWake>,
-    /// Whether the conversation is known to be marked as [`proto::row::Activity::Active`]. Version
-    /// 0.2 puts that mark on conversations that have changed.
-    pub(super) is_active: bool,
     /// Built when an event first needs it; invalidated when the members or the group name change.
     audience: Option<Arc<Audience>>,
 }
@@ -641,14 +638,7 @@ fn load_conversation<'a>(
 ) -> Result<&'a mut CachedConversation, FatalError> {
     conversations.load(&id, || {
         let load::LoadedConversation { state, blocks, dormant } = load::conversation(tables, id)?;
-        Ok(CachedConversation {
-            state,
-            blocks,
-            dormant,
-            recent_wake: None,
-            is_active: false,
-            audience: None,
-        })
+        Ok(CachedConversation { state, blocks, dormant, recent_wake: None, audience: None })
     })
 }
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{ConversationId, ConversationListEntry, Seq, UserCommand, UserHash, UserId};
-use proto::row::Activity;
 use proto::{ActivityStep, keys, row};
 use raft::{
     AppliedState, CommittedEntry, CommittedPayload, FatalError, GroupId, Position, RowReader as _,
@@ -19,6 +18,7 @@ use store::{Journal, StoreError};
 use super::ShardReader;
 use super::applied::{self, AppliedRow, FeedBounds};
 use super::conversation_lists::entry_changes;
+use super::dormancy::migration;
 use super::install::BATCH_BYTES_MAX;
 use super::snapshot_view::SnapshotView;
 use super::state_machine::ShardStateMachine;
@@ -143,19 +143,14 @@ pub fn copy_rows(
 /// of shards. The two may then be from different points in time. `tables` must have every slot.
 ///
 /// A dormant list entry relies on its stored summary of the conversation. If such an entry cannot
-/// be trusted, its conversation is marked as active, in the way that version 0.2 marks a changed
-/// conversation. This mark works at any feature level, and makes the running cluster wake the
-/// conversation's list entries.
+/// be trusted, all entries of that conversation are woken.
 ///
 /// If a list entry refers to a seq that its conversation has not reached, the entry is rewound.
 pub fn reconcile_lists(tables: &Arc<dyn Tables>) -> Result<(), StoreError> {
     let reader = ShardReader::new(Arc::clone(tables));
-    for_each_outdated_conversation(&reader, |id| {
-        let mut batch = Batch::new();
-        batch.delete(keys::dormant_members(id));
-        batch.put(keys::activity(id), row::encode_activity(Activity::Active));
-        tables.write(batch)
-    })?;
+    let wake = |id| wake_entries(&reader, id);
+    migration::replace_restored_marks(&reader, wake)?;
+    for_each_outdated_conversation(&reader, wake)?;
     for_each_list_entry(&reader, |user, id, entry| reconcile_entry(&reader, user, id, entry))?;
     tables.flush()
 }
@@ -236,9 +231,7 @@ fn for_each_outdated_conversation(
 ) -> Result<(), StoreError> {
     for slot in reader.occupied_slots(0..chat::SLOTS) {
         for id in reader.conversations_in_slot(slot)? {
-            if reader.activity(id)? != Some(Activity::Active)
-                && !are_dormant_entries_right(reader, id)?
-            {
+            if !are_dormant_entries_right(reader, id)? {
                 visit(id)?;
             }
         }
@@ -290,6 +283,24 @@ fn are_dormant_entries_right(reader: &ShardReader, id: ConversationId) -> Result
     }
     let current = reader.conversation(id)?.map(|conversation| conversation.position_sum());
     Ok(sums.into_iter().all(|sum| Some(sum) == current))
+}
+
+/// Makes the list entries of all members of conversation `id` live.
+///
+/// Unlike a wake in a running cluster, this leaves the lists' versions as they are. No summary is
+/// in flight, and a restore invalidates all list tokens.
+fn wake_entries(reader: &ShardReader, id: ConversationId) -> Result<(), StoreError> {
+    let mut batch = Batch::new();
+    for user in reader.members(id)?.keys() {
+        let dormant = reader.list_entry(user, id)?.filter(|entry| !entry.is_live());
+        let Some(dormant) = dormant else { continue };
+        let woken = ConversationListEntry { is_woken: true, ..dormant.clone() };
+        for (key, value) in entry_changes(user, id, Some(&dormant), Some(&woken)) {
+            super::pending_batch::put_or_delete(&mut batch, key, value);
+        }
+    }
+    batch.put(keys::dormant_members(id), row::encode_dormant_members(&BTreeSet::new()));
+    reader.tables.write(batch)
 }
 
 fn reconcile_entry(

@@ -20,7 +20,6 @@ use raft::GroupId;
 use store::tables::Batch;
 
 use super::NoOpRange;
-use super::activity_0_2::ActivityChange;
 use super::applied::OutboxCounters;
 use super::asset_state::PendingAssetWrites;
 use super::cache::RowCache;
@@ -41,7 +40,7 @@ pub(super) struct OutboxPosition {
 pub(super) struct PendingBatch {
     /// The log index of the entry that is being applied.
     pub(super) index: u64,
-    /// The feature level of the log entry that is being applied. It is 0 for any level below 3.
+    /// The feature level of the log entry that is being applied, or 0 if the entry names none.
     pub(super) level: u32,
     /// The conversation list entries that the proposer of the current command should wake, because
     /// their summaries are out of date.
@@ -93,7 +92,6 @@ pub(super) struct PendingBatch {
     pub(super) events: Vec<ShardEvent>,
     /// The log index of each of `events`.
     pub(super) event_indexes: Vec<u64>,
-    pub(super) activity: Vec<ActivityChange>,
     pub(super) feed: PendingFeed,
     /// Raft groups created by splits in this batch.
     pub(super) splits: Vec<PendingSplit>,

@@ -239,9 +239,6 @@ impl ShardStateMachine {
             batch.put(keys::applied(split.to), split.encode_applied_row());
         }
         self.tables.write(batch)?;
-        if !pending.activity.is_empty() {
-            self.listener.on_activity(self.group, &pending.activity);
-        }
         self.publish_splits(&pending.splits);
         self.executor.conversations.trim(pending.conversations.keys());
         self.executor.users.trim(pending.users.iter());

@@ -11,6 +11,7 @@ mod dormancy;
 mod erasure;
 mod grant_epochs;
 mod key_backup;
+mod migration;
 mod moderation;
 mod outbox_delivery;
 mod reads;
@@ -19,7 +20,6 @@ mod sizes;
 mod snapshots;
 mod splits;
 mod stored_bytes;
-mod version_0_1;
 mod worker_events;
 
 use std::sync::Arc;

@@ -1,8 +1,10 @@
 //! Tests that dormant entries of a conversation list reduce the number of rows that a request
 //! reads, and that those entries stay correct.
 
+mod migration;
+
 use chat::{ConversationId, Outcome, Refusal, SummaryUpdate, UserCommand};
-use proto::{keys, row};
+use proto::row;
 use shard::read::conversation_lists::{
     ConversationLists, ListFilter, PageRequest, TokenOwner, unread_total,
 };
@@ -59,6 +61,20 @@ impl Support {
 
     fn write_again(&self) {
         self.fake.send_direct(&self.customers[0], "agent", "again");
+    }
+
+    /// Writes to the first conversation, which wakes the agent's dormant entry, and then puts the
+    /// entry's old rows back.
+    fn write_again_and_lose_the_wake(&self) {
+        let rows =
+            || row::list_entry_rows(&self.agent, self.first_conversation(), &self.first_entry());
+        let dormant = rows();
+        self.write_again();
+        let mut batch = store::tables::Batch::new();
+        rows().into_keys().for_each(|key| batch.delete(key));
+        self.fake.tables.write(std::mem::take(&mut batch)).expect("memory");
+        dormant.into_iter().for_each(|(key, value)| batch.put(key, value));
+        self.fake.tables.write(batch).expect("memory");
     }
 
     async fn unread(&self) -> u64 {
@@ -146,29 +162,18 @@ async fn wake_that_was_lost_with_a_log_is_sent_again() {
         let (fake, id) = (&support.fake, support.first_conversation());
         let tables: Arc<dyn Tables> = fake.tables.clone();
         assert!(offline::list_repairs(&tables, []).expect("memory").is_empty());
-        // Simulate a lost wake: write to the conversation, which wakes the dormant list entry, and
-        // then put the entry's old, dormant rows back.
-        let dormant = support.first_entry();
-        support.write_again();
-        let mut batch = store::tables::Batch::new();
-        let rows = |entry| row::list_entry_rows(&support.agent, id, entry);
-        let woken = support.first_entry();
-        rows(&woken).into_keys().for_each(|key| batch.delete(key));
-        tables.write(std::mem::take(&mut batch)).expect("memory");
-        rows(&dormant).into_iter().for_each(|(key, value)| batch.put(key, value));
-        tables.write(batch).expect("memory");
+        support.write_again_and_lose_the_wake();
         assert_eq!(support.unread().await, 40);
 
         if is_restore {
             offline::reconcile_lists(&tables).expect("memory");
-            activity_0_2::finish_upgrade(&fake.shards(), &fake.cluster_view()).await;
-            assert_eq!(tables.get(&keys::activity(id)).expect("memory"), None);
         }
         for repair in offline::list_repairs(&tables, []).expect("memory") {
             assert!(!is_restore, "a restore has left nothing to repair");
             fake.shards().router().submit(id.slot(), repair).await.expect("applied");
         }
         assert_eq!(support.unread().await, 41);
+        assert!(support.first_entry().is_woken);
     }
 }
 

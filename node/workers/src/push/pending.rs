@@ -227,7 +227,6 @@ impl<'a> PendingScan<'a> {
         }
         let mut devices = Vec::new();
         let mut entries = Vec::new();
-        let mut has_skipped_shard = false;
         if !batches.is_empty() {
             devices.extend(shards.devices(user).await?.into_iter().map(|(id, _)| id));
             match channel {
@@ -235,7 +234,7 @@ impl<'a> PendingScan<'a> {
                     let entry = shards.list_entry(user, id).await?.filter(|entry| !entry.muted);
                     entries.extend(entry.map(|entry| ListEntry::new(id, entry)));
                 }
-                None => (entries, has_skipped_shard) = notifiable_entries(shards, user).await?,
+                None => entries = notifiable_entries(shards, user).await?,
             }
         }
         let list_marks: BTreeMap<_, _> = entries.iter().map(|it| (it.id, it.notified)).collect();
@@ -251,7 +250,7 @@ impl<'a> PendingScan<'a> {
             batches,
             recency: Recency::Monotonic,
             rows: 0,
-            has_skipped_shard,
+            has_skipped_shard: false,
             skipped_channels: Vec::new(),
         })
     }

@@ -6,6 +6,7 @@ use cluster_config::{ClusterConfig, FeatureLevel, RaisedLevel, Settings};
 use raft::NodeId;
 
 use super::{ClusterView, LeaderSlots, NodeStatus};
+use crate::read::query::LocalShard;
 use crate::testing::bootstrapped;
 
 impl ClusterView {
@@ -63,6 +64,10 @@ impl NodeStatus for TestStatus {
 
     fn is_leader(&self, slot: u16) -> bool {
         self.leader_slots().contains(slot)
+    }
+
+    fn leader_term(&self, shard: &LocalShard) -> Option<u64> {
+        self.is_leader(shard.slots().start).then_some(1)
     }
 
     fn leader_slots(&self) -> LeaderSlots {

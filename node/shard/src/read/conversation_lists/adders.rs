@@ -15,12 +15,12 @@
 //! has not used.
 
 use chat::limits::{CHANNELS_PER_ADDER_MAX, UNSOLICITED_GROUPS_PER_ADDER_MAX};
-use chat::{Adder, ConversationId, ListIndex, ListTarget, Role, Seq, Timestamp, UserHash, UserId};
+use chat::{Adder, ConversationId, ListIndex, ListTarget, Seq, Timestamp, UserHash, UserId};
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use store::StoreError;
 
-use super::{ConversationLists, ListPages};
+use super::{ConversationLists, ListPages, migration};
 use crate::problems;
 use crate::read::history::batch::{KeyRead, read_available, read_keys};
 use crate::read::query::Recency;
@@ -45,7 +45,7 @@ pub struct UnusedGroup {
 
 impl ConversationLists {
     /// Checks that `adder` may add `users` to a new group or channel. Each user's conversation list
-    /// accepts only a limited number of additions from any one adder. Needs feature level 3.
+    /// accepts only a limited number of additions from any one adder.
     ///
     /// # Errors
     /// `too_many_conversations`, or an error that prevented the check.
@@ -86,7 +86,7 @@ impl ConversationLists {
     /// leaves the ordinary groups only if there are more than 64 of them.
     ///
     /// The function reads the user's whole conversation list, and skips conversations whose shards
-    /// are unavailable. Needs feature level 3.
+    /// are unavailable.
     ///
     /// # Errors
     /// If the user's shard is unavailable.
@@ -103,10 +103,10 @@ impl ConversationLists {
         let mut pages = ListPages::after(user, None);
         while let Some(page) = pages.next_page(&self.shards).await? {
             for (id, entry) in page {
-                // An entry written by version 0.2 does not record who added the user. If such an
-                // entry is live (not dormant), it may be a channel that `adder` added, because the
-                // entries of channels are always live. So treat it as a candidate.
-                let may_be_his = entry.adder.map_or(entry.is_live(), |named| named.user == hash);
+                let may_be_his = match entry.adder {
+                    Some(named) => named.user == hash,
+                    None => migration::may_have_unrecorded_adder(&entry),
+                };
                 if may_be_his && !entry.pinned && matches!(entry.to, ListTarget::Group(_)) {
                     candidates.push(Candidate { id, names_adder: entry.adder.is_some() });
                 }
@@ -200,15 +200,12 @@ impl KeyRead for ReadUnused {
         candidate: &Candidate,
     ) -> Result<Self::Value, StoreError> {
         let Candidate { id, names_adder } = *candidate;
-        let is_channel = replica.head(id)?.is_some_and(|head| head.is_channel());
-        if !names_adder && !is_channel {
+        if !names_adder && !migration::is_presumed_adder(replica, id, &self.adder)? {
             return Ok(None);
         }
-        let Some(view) = replica.view(id, &[&self.user, &self.adder])? else { return Ok(None) };
+        let Some(view) = replica.view(id, &[&self.user])? else { return Ok(None) };
         let Some((member, progress)) = view.members.get(&self.user) else { return Ok(None) };
-        // If the entry does not record an adder, assume that the channel's owner added the user.
-        let is_owner = view.members.get(&self.adder).is_some_and(|(it, _)| it.role == Role::Owner);
-        let is_unused = (names_adder || is_owner) && member.passive && progress.read == Seq(0);
-        Ok(is_unused.then_some(UnusedGroup { id, is_channel }))
+        let is_unused = member.passive && progress.read == Seq(0);
+        Ok(is_unused.then_some(UnusedGroup { id, is_channel: view.head.is_channel() }))
     }
 }

@@ -41,7 +41,7 @@ const CONCURRENT_ENTRIES: usize = 256;
 /// of that list.
 ///
 /// An entry stays live if its conversation changes meanwhile, or if the conversation's shard is
-/// unavailable. Needs feature level 3.
+/// unavailable.
 ///
 /// # Errors
 /// If `shard` cannot be read.

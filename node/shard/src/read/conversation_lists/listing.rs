@@ -38,8 +38,7 @@ const TOTAL_ATTEMPTS: usize = 3;
 pub struct PageRequest {
     /// Which entries the page includes.
     pub filter: ListFilter,
-    /// If set, the page includes only the conversations whose displayed name matches. Needs feature
-    /// level 3.
+    /// If set, the page includes only the conversations whose displayed name matches.
     pub name: Option<Box<NameMatcher>>,
     /// The page starts after this key.
     pub after: Option<SortKey>,
@@ -57,9 +56,6 @@ pub struct ListPage {
     pub entries: Vec<(ConversationSummary, ListEntry)>,
     /// The conversations that may belong on this page, but whose shards are unavailable.
     pub unavailable: Vec<ListEntry>,
-    /// Whether conversations of an unavailable shard may be missing without being listed in
-    /// `unavailable`. That happens only during an upgrade from version 0.2.
-    pub is_incomplete: bool,
     /// In a page of changes, the conversations that the user is no longer in.
     pub removed: Vec<ConversationId>,
     /// The cursor for the following page of conversations, if there is one.
@@ -105,9 +101,9 @@ pub async fn unread_total(
     for entry in &unmuted {
         total.remove(entry.notifications().counted(entry.unread, entry.mentions));
     }
-    total.capped += u64::from(is_torn(&window) || !window.unavailable.is_empty());
+    total.capped += u64::from(is_torn(&window));
     let read = ReadState::new(user, &unmuted);
-    let states = look_up(shards, &window, window.remaining(recency), &read, &unmuted).await?;
+    let states = look_up(shards, window.remaining(recency), &read, &unmuted).await?;
     for (entry, state) in unmuted.iter().zip(states) {
         match state {
             Lookup::Member(ConversationState { messages, .. }) => {
@@ -121,18 +117,15 @@ pub async fn unread_total(
 }
 
 /// Returns the unmuted list entries of `user` that may need a push notification, using monotonic
-/// reads. Also returns whether any shard could not be read.
+/// reads.
 ///
 /// # Errors
 /// `unavailable` if the user's shard cannot be read.
-pub async fn notifiable_entries(
-    shards: &Shards,
-    user: &UserId,
-) -> Result<(Vec<ListEntry>, bool), Problem> {
+pub async fn notifiable_entries(shards: &Shards, user: &UserId) -> Result<Vec<ListEntry>, Problem> {
     let window =
         ListWindow::read(shards, user, Selection::Unnotified, Recency::Monotonic, None).await?;
     let entries = window.live.into_iter().chain(window.selected);
-    Ok((entries.filter(|entry| !entry.muted).collect(), !window.unavailable.is_empty()))
+    Ok(entries.filter(|entry| !entry.muted).collect())
 }
 
 /// The result of looking up a listed conversation in its shard.
@@ -146,21 +139,18 @@ enum Lookup<T> {
 /// Runs `read` for each of `entries`.
 async fn look_up<T, R: KeyRead<Key = ConversationId, Value = Option<T>>>(
     shards: &Shards,
-    window: &ListWindow,
     recency: Recency,
     read: &R,
     entries: &[ListEntry],
 ) -> Result<Vec<Lookup<T>>, Problem> {
-    let ids = entries.iter().map(|entry| entry.id);
-    let readable: Vec<ConversationId> =
-        ids.clone().filter(|id| !window.is_unavailable(*id)).collect();
-    let mut found = read_available(shards, recency, read, &readable).await?.into_iter();
-    let lookup = |id| match (!window.is_unavailable(id)).then(|| found.next()).flatten().flatten() {
+    let ids = Vec::from_iter(entries.iter().map(|entry| entry.id));
+    let found = read_available(shards, recency, read, &ids).await?;
+    let lookup = |found| match found {
         Some(Some(value)) => Lookup::Member(value),
         Some(None) => Lookup::Left,
         None => Lookup::Unavailable,
     };
-    Ok(ids.map(lookup).collect())
+    Ok(found.into_iter().map(lookup).collect())
 }
 
 impl ConversationLists {
@@ -180,8 +170,7 @@ impl ConversationLists {
         let step = if request.name.is_some() { SEARCH_STEP } else { limit };
         let selection = Selection::Page { filter: filter.clone(), after, limit: step };
         let mut window = ListWindow::read(&self.shards, user, selection, recency, None).await?;
-        let is_incomplete = !window.unavailable.is_empty();
-        let mut page = ListPage { is_incomplete, ..ListPage::default() };
+        let mut page = ListPage::default();
         page.token.version = window.head.version;
         // A client can use the token to ask for later changes, but only if the token has an owner.
         // Leave the owner unset after a monotonic read. Such a read may be stale, and a client that
@@ -204,8 +193,7 @@ impl ConversationLists {
                 Lookup::Unavailable | Lookup::Left => {}
             }
         }
-        // Apply the filter again to the entries that the user's shard has already selected. That
-        // shard's node may run version 0.2, which ignores the filter's tag.
+        // The user's shard has filtered only the dormant entries.
         entries.retain(|entry| {
             filter.admits(entry) && after.is_none_or(|after| entry.sort_key() < after)
         });
@@ -303,8 +291,7 @@ impl ConversationLists {
         let now = self.clock.now();
         let cursor = since.cursor.filter(|(at, _)| at.0.abs_diff(now.0) < CURSOR_TTL_MS);
         let token = ListToken { owner, version: since.version, ..ListToken::default() };
-        let is_incomplete = !window.unavailable.is_empty();
-        let mut page = ListPage { token, is_incomplete, ..ListPage::default() };
+        let mut page = ListPage { token, ..ListPage::default() };
         // Collect the changed entries, starting with the live ones. Each live entry has a stamp,
         // which is a short hash of the conversation's state. The entry counts as changed if the
         // client's token does not contain that stamp.
@@ -423,7 +410,7 @@ impl ConversationLists {
     ) -> Result<Vec<Lookup<ConversationState>>, Problem> {
         let read = ReadState::new(user, &window.live);
         let remaining = window.remaining(recency);
-        let mut states = look_up(&self.shards, window, remaining, &read, &window.live).await?;
+        let mut states = look_up(&self.shards, remaining, &read, &window.live).await?;
         // If the user seems to have left a conversation, read it again with a new read barrier.
         //
         // The user may in fact have just joined it, after this request had passed its read barrier
@@ -433,7 +420,7 @@ impl ConversationLists {
             |state: &Lookup<_>| recency != Recency::Monotonic && matches!(state, Lookup::Left);
         let unsure = window.live.iter().zip(&states).filter(|(_, state)| is_unsure(state));
         let unsure = Vec::from_iter(unsure.map(|(entry, _)| entry.clone()));
-        let current = look_up(&self.shards, window, recency.renewed(), &read, &unsure).await?;
+        let current = look_up(&self.shards, recency.renewed(), &read, &unsure).await?;
         for (state, current) in states.iter_mut().filter(|state| is_unsure(state)).zip(current) {
             *state = current;
         }
@@ -451,6 +438,6 @@ impl ConversationLists {
         entries: &[ListEntry],
     ) -> Result<Vec<Lookup<ConversationSummary>>, Problem> {
         let read = ReadSummary::new(user, entries);
-        look_up(&self.shards, window, window.remaining(Recency::Monotonic), &read, entries).await
+        look_up(&self.shards, window.remaining(Recency::Monotonic), &read, entries).await
     }
 }

@@ -34,36 +34,27 @@ pub struct LiveEntries {
 /// is returned whole. If there are many live entries, this also asks for the idle ones to be made
 /// dormant.
 ///
-/// [During an upgrade](super::activity_0_2), a conversation can change without waking its entries.
-/// `active` lists such conversations, or is `None` if they are unknown. If they are unknown and the
-/// list is long, the function returns `None`.
-///
 /// # Errors
 /// On a storage error.
-pub fn live_entries(
-    shard: &LocalShard,
-    user: &UserId,
-    active: Option<&[ConversationId]>,
-) -> Result<Option<LiveEntries>, StoreError> {
+pub fn live_entries(shard: &LocalShard, user: &UserId) -> Result<LiveEntries, StoreError> {
     let short_list_max = shard.crowded_lists().limits().live_max;
     let head = shard.list_head(user)?;
     let entries = shard.list_entries(user, None, short_list_max + 1)?;
     if entries.len() <= short_list_max {
-        return Ok(Some(LiveEntries { head, entries, is_whole_list: true }));
+        return Ok(LiveEntries { head, entries, is_whole_list: true });
     }
-    let Some(active) = active else { return Ok(None) };
     // Read the index of live entries before the list's head row. An entry that becomes dormant
     // after the head is read is then still among the results. Its version is newer than the head's,
     // which shows that the two reads do not match.
     let live = shard.list_index(user, ListIndex::Live, None, usize::MAX)?;
     let head = shard.list_head(user)?;
     shard.crowded_lists().record_request(user, live.len());
-    let ids = live.into_iter().map(|(_, id)| id).chain(active.iter().copied());
+    let ids = live.into_iter().map(|(_, id)| id);
     let mut entries = Vec::new();
     for id in BTreeSet::from_iter(ids) {
         entries.extend(shard.list_entry(user, id)?.map(|entry| (id, entry)));
     }
-    Ok(Some(LiveEntries { head, entries, is_whole_list: false }))
+    Ok(LiveEntries { head, entries, is_whole_list: false })
 }
 
 /// Starts, ahead of time, the read barriers that a request for a short list of `user` will need.

@@ -31,7 +31,6 @@ const NAMED_MEMBERS_MAX: usize = 4;
 pub(super) struct ReadState {
     user: UserId,
     /// The conversations in which only mentions notify the user.
-    #[serde(default)]
     mentions_only: BTreeSet<ConversationId>,
 }
 
@@ -56,11 +55,8 @@ pub(super) struct ConversationState {
     pub(super) last_at: Timestamp,
     pub(super) messages: UnreadMessages,
     pub(super) encrypted: bool,
-    #[serde(default)]
     tags: BTreeSet<Tag>,
-    #[serde(default)]
     has_just_joined: bool,
-    #[serde(default)]
     is_unlisted: bool,
     /// A hash that changes whenever the conversation's summary does.
     digest: u64,
@@ -119,9 +115,8 @@ impl KeyRead for ReadState {
         {
             hash.update(number.to_be_bytes());
         }
-        // Include `cleared` and `marked_unread` in the hash only if one of them is set. If neither
-        // is, the hash equals the one that version 0.2 computes. That matters because a node of
-        // that version may answer the client's next request.
+        // Clients hold this hash in their tokens. A node that computed it differently would report
+        // their live entries as changed.
         let (member, _) = view.members[&self.user];
         if member.cleared.is_some() || member.marked_unread {
             hash.update(member.cleared.map_or(0, |seq| seq.0 + 1).to_be_bytes());
@@ -179,7 +174,6 @@ pub(super) fn other_members(
 pub(super) struct ReadSummary {
     user: UserId,
     /// The conversations in which only mentions notify the user.
-    #[serde(default)]
     mentions_only: BTreeSet<ConversationId>,
 }
 
@@ -226,14 +220,12 @@ pub struct ConversationSummary {
     /// The custom data that the application has stored on the conversation, if it is a group.
     pub custom: Option<CustomData>,
     /// The members other than the user, if this is a group of up to four members.
-    #[serde(default)]
     pub other_members: Option<Vec<UserId>>,
     /// The messages that the user has not read.
     pub messages: UnreadMessages,
     /// Its newest message that the user may see.
     pub last_message: Option<LastMessage>,
     /// See [`history::is_hidden`].
-    #[serde(default)]
     pub is_hidden: bool,
 }
 

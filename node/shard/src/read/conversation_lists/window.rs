@@ -3,20 +3,19 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::time::Duration;
 
 use chat::{
     ConversationId, ConversationListEntry, ListHead, ListIndex, ListTarget, ListVersion, Seq, Tag,
     Timestamp, Unread, UserId,
 };
-use proto::{Problem, ProblemCode};
+use proto::Problem;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
 use store::tables::Direction;
 
-use super::activity_0_2::find_active;
 use super::live::{LiveEntries, live_entries, query_within, start_read_barriers};
+use super::migration::ActiveConversations;
 use crate::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 #[cfg(feature = "testing")]
 use crate::routing::rpc::SimulatedField;
@@ -50,7 +49,6 @@ pub struct ListFilter {
     /// Whether it is end-to-end encrypted.
     pub encrypted: Option<bool>,
     /// A tag that it has.
-    #[serde(default)]
     pub tag: Option<Tag>,
 }
 
@@ -104,12 +102,10 @@ pub struct ListEntry {
     /// Its last activity, as far as it is known.
     pub(super) at: Timestamp,
     /// When the entry was added.
-    #[serde(default)]
     pub added_at: Timestamp,
     /// Whether the user has muted it.
     pub muted: bool,
     /// Whether only mentions notify the user.
-    #[serde(default)]
     pub mentions_only: bool,
     /// Whether the user has pinned it.
     pub pinned: bool,
@@ -119,12 +115,10 @@ pub struct ListEntry {
     /// The unread count in the entry's summary.
     pub(super) unread: Unread,
     /// The mention count in the entry's summary.
-    #[serde(default)]
     pub(super) mentions: u64,
     /// Whether the conversation was encrypted when its summary was stored in the entry.
     pub(super) encrypted: bool,
     /// Its tags as of its summary.
-    #[serde(default)]
     pub(super) tags: BTreeSet<Tag>,
     /// See [`ConversationListEntry::notified`].
     pub notified: Seq,
@@ -206,9 +200,6 @@ pub(super) struct ListWindow {
     /// Set if there were more changes than the limit allowed. It is the list version of the last
     /// change that was selected.
     pub(super) changes_end: Option<ListVersion>,
-    /// During an upgrade from version 0.2, the slots whose active conversations are unknown.
-    #[serde(skip)]
-    pub(super) unavailable: Vec<Range<u16>>,
     /// How up to date the request's later reads of conversations must be.
     ///
     /// A long list may hold a conversation summary that was stored after the request began. The
@@ -232,19 +223,8 @@ impl ListWindow {
         timeout: Option<Duration>,
     ) -> Result<Self, Problem> {
         start_read_barriers(shards, user, recency);
-        let query =
-            |active| ReadWindow { user: user.clone(), active, selection: selection.clone() };
-        let active = (!shards.may_have_active_conversations()).then(Vec::new);
-        let mut window = match query_within(shards, query(active), recency, timeout).await? {
-            Some(window) => window,
-            None => {
-                let active = find_active(shards, user, recency, timeout).await?;
-                let query = query(Some(active.ids));
-                let window = query_within(shards, query, recency.renewed(), timeout).await?;
-                let window = window.ok_or_else(|| Problem::from_code(ProblemCode::Internal))?;
-                Self { unavailable: active.unavailable, ..window }
-            }
-        };
+        let query = ReadWindow { user: user.clone(), selection, active: Default::default() };
+        let mut window = query_within(shards, query, recency, timeout).await?;
         // For a long list, read the conversations as of now, instead of as of the request's start.
         //
         // The list may hold a summary that was stored after this request began. Reading the
@@ -257,10 +237,6 @@ impl ListWindow {
             ids.for_each(|id| shards.router().start_read_barrier(id.slot(), since));
         }
         Ok(window)
-    }
-
-    pub(super) fn is_unavailable(&self, id: ConversationId) -> bool {
-        self.unavailable.iter().any(|slots| slots.contains(&id.slot()))
     }
 
     /// Returns the recency at which the request must read the conversations, now that it has read
@@ -281,29 +257,24 @@ impl ListWindow {
     }
 }
 
-/// A query that reads a [`ListWindow`]. The field `active` is passed to [`live_entries`], which
-/// explains it.
+/// A query that reads a [`ListWindow`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadWindow {
     user: UserId,
-    active: Option<Vec<ConversationId>>,
     selection: Selection,
+    active: ActiveConversations,
 }
 
 impl Query for ReadWindow {
     const NAME: &'static str = "list_window";
-    type Output = Option<ListWindow>;
+    type Output = ListWindow;
 
     fn slot(&self) -> u16 {
         self.user.slot()
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
-        let Some(LiveEntries { head, entries, is_whole_list }) =
-            live_entries(shard, &self.user, self.active.as_deref())?
-        else {
-            return Ok(None);
-        };
+        let LiveEntries { head, entries, is_whole_list } = live_entries(shard, &self.user)?;
         let mut window = ListWindow {
             head,
             has_session: shard.has_devices(&self.user)?,
@@ -313,7 +284,6 @@ impl Query for ReadWindow {
             removed: Vec::new(),
             page_end: None,
             changes_end: None,
-            unavailable: Vec::new(),
             after_summaries: None,
         };
         match self.selection {
@@ -333,7 +303,7 @@ impl Query for ReadWindow {
                 }
             }
         }
-        Ok(Some(window))
+        Ok(window)
     }
 }
 

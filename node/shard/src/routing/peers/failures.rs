@@ -34,8 +34,7 @@ pub fn encode_failure(error: &ProposeError) -> ForwardFailure {
         ProposeError::Overloaded { retry_after } => {
             ForwardFailure { retry_after_ms: millis(*retry_after), ..with_code("overloaded") }
         }
-        // Low disk space is encoded as `overloaded` plus the id of the node. Older releases then
-        // understand the failure too, and wait at least the suggested delay before retrying.
+        // Low disk space is encoded as `overloaded` plus the id of the node.
         ProposeError::LowDiskSpace { node } => ForwardFailure {
             leader: node.0,
             retry_after_ms: millis(LOW_DISK_RETRY_DELAY),

@@ -9,13 +9,12 @@ use chat::{
     ConversationId, ConversationListEntry, DeviceId, ListHead, ListIndex, ListVersion, Timestamp,
     UnreadBlock, UserHash, UserId,
 };
-use proto::row::{self, Activity};
-use proto::{DecodeError, keys};
+use proto::{DecodeError, keys, row};
 use store::StoreError;
 use store::tables::{Direction, KeyRange};
 
 use super::ShardReader;
-use crate::state::load::{self, corrupt_row};
+use crate::state::load::corrupt_row;
 
 impl ShardReader {
     /// Returns the version and the totals of a user's list.
@@ -123,29 +122,12 @@ impl ShardReader {
 
     /// Returns the members whose list entries will be woken when the conversation next changes.
     ///
-    /// `None` means all members. That is the case if the conversation was last changed by version
-    /// 0.2.
+    /// `None` means that the conversation has no such row, and then wakes all of its members.
     pub(crate) fn dormant_members(
         &self,
         id: ConversationId,
     ) -> Result<Option<BTreeSet<UserHash>>, StoreError> {
         self.read_row(&keys::dormant_members(id), row::decode_dormant_members)
-    }
-
-    /// Returns a conversation's activity mark, if it has one. Version 0.2 uses this mark to record
-    /// that the conversation is active.
-    pub fn activity(&self, id: ConversationId) -> Result<Option<Activity>, StoreError> {
-        self.read_row(&keys::activity(id), row::decode_activity)
-    }
-
-    /// Returns the conversations of a slot that are marked as active. Version 0.2 puts that mark on
-    /// conversations that have changed.
-    pub(crate) fn active_conversations(
-        &self,
-        slot: u16,
-    ) -> Result<Vec<ConversationId>, StoreError> {
-        let rows = load::scan_all(&*self.tables, keys::activity_range(slot))?;
-        rows.iter().map(|(key, _)| keys::decode_activity(key).map_err(corrupt_row)).collect()
     }
 
     /// Returns the blocks of a conversation's unread index with these `numbers`, newest first.

@@ -528,7 +528,7 @@ fn channel_commands_touch_as_many_rows_with_100_000_members_as_with_100() {
 
 /// Returns a shard with a cold cache. Its channel has one imported message from each of `authors`
 /// users.
-fn channel_with_authors(
+pub(super) fn channel_with_authors(
     authors: u64,
     keeps_sender_loaded: bool,
 ) -> (TestShard, Arc<CountingTables>) {
@@ -563,16 +563,6 @@ fn post_and_view_touch_as_many_rows_with_3_000_authors_as_with_3() {
         let written = tables.written.lock().len();
         shard.reader().view(team(), &[&user("bob")]).expect("no error").expect("it exists");
         (tables.take_rows_read(), written)
-    });
-    assert_eq!(few, many);
-}
-
-#[test]
-fn view_of_a_channel_that_version_0_1_imported_is_bounded() {
-    let [few, many] = [200, 3000].map(|authors| {
-        let (shard, tables) = channel_with_authors(authors, true);
-        shard.reader().view(team(), &[&user("bob")]).expect("no error").expect("it exists");
-        tables.take_rows_read()
     });
     assert_eq!(few, many);
 }

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use proto::keys;
 use proto::version_0_1::RowConverter;
 
-use super::*;
+use crate::state::tests::costs::channel_with_authors;
+use crate::state::tests::*;
 
 fn from_hex(text: &str) -> Bytes {
     let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal");
@@ -66,4 +67,14 @@ fn staged_snapshot_is_converted_whatever_is_left_of_the_rows_in_place() {
         converted.retain(|(key, _)| keys::staging_range(GROUP).contains(key));
         assert_eq!(converted, staged(&convert(snapshot)));
     }
+}
+
+#[test]
+fn view_of_a_channel_that_version_0_1_imported_is_bounded() {
+    let [few, many] = [200, 3000].map(|authors| {
+        let (shard, tables) = channel_with_authors(authors, true);
+        shard.reader().view(team(), &[&user("bob")]).expect("no error").expect("it exists");
+        tables.take_rows_read()
+    });
+    assert_eq!(few, many);
 }
