@@ -74,7 +74,7 @@ async fn scan_list(client: &WeakClient) -> Option<()> {
             + "&encrypted=true";
         let result = client.upgrade()?.fetch_json::<ConversationPage>(&path).await;
         let page = match result {
-            Ok(page) if page.unavailable.is_empty() && !page.incomplete => page,
+            Ok(page) if page.unavailable.is_empty() => page,
             incomplete => {
                 match incomplete {
                     // The page is incomplete, and some of the conversations that it lacks may be

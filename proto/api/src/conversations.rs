@@ -298,13 +298,6 @@ pub struct ConversationPage {
     /// if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unavailable: Vec<UnavailableConversation>,
-    /// Present and true if recently active conversations may be missing although they are not
-    /// listed in `unavailable`.
-    ///
-    /// This happens only during an upgrade from version 0.2. A later request that passes `token` as
-    /// `since` will return those conversations.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub incomplete: bool,
     /// Conversations that the caller has deleted for themselves, and in which nobody has written
     /// since; absent if there are none.
     ///

@@ -230,7 +230,7 @@ async fn list_without_changes_needs_no_other_shard() {
     let api = support.api.via(support.cluster.plain_address(own[0]));
     let changes = api.get(&format!("/v1/conversations?since={token}")).await;
     assert_eq!(changes["conversations"], json!([]));
-    assert!(changes.get("incomplete").or(changes.get("unavailable")).is_none(), "{changes}");
+    assert!(changes.get("unavailable").is_none(), "{changes}");
     let total = json!({ "messages": CUSTOMERS, "conversations": CUSTOMERS });
     assert_eq!(api.get("/v1/unread").await, total);
 }

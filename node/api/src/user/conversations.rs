@@ -107,7 +107,6 @@ pub(crate) async fn list(
         conversations,
         hidden,
         unavailable: page.unavailable.iter().map(unavailable_entry).collect(),
-        incomplete: false,
         removed,
         next_after: next_after.or(page.has_more_changes.then(|| token.clone())),
         token,
