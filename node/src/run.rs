@@ -50,6 +50,7 @@ use runtime::tasks::TaskSet;
 use runtime::{disk, upgrade};
 use search::Search;
 use shard::meta::MetaClient;
+use shard::read::conversation_lists::migration::WakeGate;
 use shard::routing::peers::PeerClient;
 use shard::state::ShardListener;
 use shard::state::ShardReader;
@@ -314,6 +315,7 @@ impl RunningNode {
         };
         let monitor = monitor.run(self.config.clone());
         self.tasks.spawn_until_stopped("monitor", monitor);
+        let wakes = WakeGate::new(&*self.tables);
         let joined = self.join().await?;
         let (backups, replicas) = self.build_backups(&joined);
         let frontend = self.build_frontend(&joined, backups.clone(), operations_state).await?;
@@ -321,6 +323,7 @@ impl RunningNode {
         let mut level = pin!(self.level_gate(&joined.meta).wait());
         let address = if tokio::time::timeout(LevelGate::USUAL_WAIT, &mut level).await.is_ok() {
             self.start_services(&joined, &frontend.services, backups, replicas).await?;
+            wakes.wait(&joined.access.shards).await;
             self.listen(port, &joined.meta, &frontend, frontend.routes()).await?
         } else {
             // The wait may need an operator, whose API is on the client port. So listen now, but
@@ -330,6 +333,7 @@ impl RunningNode {
             let address = self.listen(port, &joined.meta, &frontend, routes).await?;
             level.await;
             self.start_services(&joined, &frontend.services, backups, replicas).await?;
+            wakes.wait(&joined.access.shards).await;
             has_started.get_or_init(|| ());
             address
         };
