@@ -16,7 +16,7 @@ mod plan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use cluster_config::{ClusterConfig, Command, SHARDS_MAX, Slot};
+use cluster_config::{ClusterConfig, Command, FeatureLevel, SHARDS_MAX, Slot};
 use prost::Message as _;
 use proto::cluster::ClusterCommand;
 use raft::{AppliedState, FatalError, GroupId, LogExtent, NodeId, Position};
@@ -324,6 +324,8 @@ impl SurvivorDir {
         self.check_can_recover(report)?;
         let survivor = NodeId(report.node);
         let at_ms = SystemClock.now().0;
+        // No shard starts below this level, so every replica can apply such an entry.
+        let level = FeatureLevel::MIN.0;
         let journal = &self.opened.journal;
         let unstarted = self.unstarted_groups(report)?;
         // Flush the tables before creating the logs of the split-off groups. Such a log starts
@@ -338,16 +340,23 @@ impl SurvivorDir {
         let unapplied = self.unapplied_commands(report)?.into_iter().map(|(_, command)| command);
         let repairs = offline::list_repairs(&self.opened.tables, unapplied)?;
         for group in shards.filter(|group| *group != GroupId::META) {
-            raft::force_single_voter(journal, group, survivor, at_ms, Vec::new())?;
+            raft::force_single_voter(journal, group, survivor, at_ms, level, Vec::new())?;
             // Append the commands that repair conversation lists. Every shard's log gets all of
             // them, because a pending split may still change which slots the shard has. A shard
             // ignores the commands for slots that it does not have.
             for commands in repairs.chunks(ENTRY_COMMANDS) {
-                raft::force_single_voter(journal, group, survivor, at_ms, commands.to_vec())?;
+                raft::force_single_voter(
+                    journal,
+                    group,
+                    survivor,
+                    at_ms,
+                    level,
+                    commands.to_vec(),
+                )?;
             }
         }
         let command = proto::cluster::encode_cluster_command(actor, &Command::Recover { survivor });
-        raft::force_single_voter(journal, GroupId::META, survivor, at_ms, vec![command])?;
+        raft::force_single_voter(journal, GroupId::META, survivor, at_ms, level, vec![command])?;
         Ok(())
     }
 
@@ -575,7 +584,8 @@ mod tests {
                 tables.flush().expect("the flush succeeds");
             } else {
                 let split = proto::encode_split(new, &(0..100));
-                let appended = raft::force_single_voter(&journal, old, NodeId(1), 1, vec![split]);
+                let appended =
+                    raft::force_single_voter(&journal, old, NodeId(1), 1, 0, vec![split]);
                 appended.expect("the split is appended to the log");
             }
             journal.close();

@@ -46,8 +46,9 @@ fn log_extent(log: &GroupLog) -> Result<LogExtent, FatalError> {
     Ok(LogExtent { last, term: term.max(last.map_or(0, |last| last.term)) })
 }
 
-/// Makes `survivor` the only member of `group`, and appends `commands` with the timestamp `at_ms`.
-/// Blocks until this is durable. Repeating it is harmless.
+/// Makes `survivor` the only member of `group`, and appends `commands` in an entry with the
+/// timestamp `at_ms` and the feature level `level`. Blocks until this is durable. Repeating it is
+/// harmless.
 ///
 /// # Errors
 /// If the group has no log in `journal`, or the disk fails.
@@ -56,6 +57,7 @@ pub fn force_single_voter(
     group: GroupId,
     survivor: NodeId,
     at_ms: u64,
+    level: u32,
     commands: Vec<Bytes>,
 ) -> Result<(), FatalError> {
     let log = journal.group(group.0);
@@ -74,7 +76,7 @@ pub fn force_single_voter(
     let payload = EntryPayload::Membership(membership);
     let mut entries = vec![Entry { log_id: at(last.index + 1), payload }];
     if !commands.is_empty() {
-        let entry = proto::log::Entry { at_ms, commands, level: 0 };
+        let entry = proto::log::Entry { at_ms, commands, level };
         let payload = EntryPayload::Normal(EntryData(entry.encode_to_vec().into()));
         entries.push(Entry { log_id: at(last.index + 2), payload });
     }

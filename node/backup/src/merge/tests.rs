@@ -126,6 +126,7 @@ impl Disaster {
             group,
             NodeId(1),
             100,
+            cluster_config::FeatureLevel::MIN.0,
             vec![create.encode(), send.encode()],
         )
         .expect("writable");

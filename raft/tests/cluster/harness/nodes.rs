@@ -215,7 +215,8 @@ impl Cluster {
         let journal =
             Journal::open(Arc::new(node.disk.clone()), config).expect("the journal is intact");
         raft::bootstrap_log(&journal, to, &split_state.applied).expect("the group has no log yet");
-        raft::force_single_voter(&journal, to, id, 1, Vec::new()).expect("the group has a log now");
+        raft::force_single_voter(&journal, to, id, 1, 0, Vec::new())
+            .expect("the group has a log now");
         journal.close();
     }
 
