@@ -16,18 +16,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-pub use grant_epoch::raise_grant_epoch;
-pub use storage::{AssetCharge, StorageCommand, StorageUsage, apply_storage, apply_usage_report};
-
 use serde::{Deserialize, Serialize};
 
-use crate::chain::Digest;
+use crate::digest::Digest;
 use crate::hex;
 use crate::id::{IdError, UserId};
 use crate::limits::{GRANTS_MAX, HOLDERS_MAX};
 use crate::number::{GrantEpoch, Timestamp};
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 use crate::slot::{ConversationId, slot_of};
+pub use grant_epoch::raise_grant_epoch;
+pub use storage::{AssetCharge, StorageCommand, StorageUsage, apply_storage, apply_usage_report};
 
 /// An asset id: 128 unguessable random bits, written as 32 lowercase hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -38,29 +38,12 @@
 //! Every field is length-prefixed or has a fixed length, so two different messages never have the
 //! same form. The form must never change; a new form needs a new domain prefix.
 
-use std::fmt;
-
-use serde::{Deserialize, Serialize};
-
 use crate::change::{MessageEdit, MessageOp, MetadataEdit};
-use crate::hex;
+use crate::digest::{Chain, Digest, Salt};
 use crate::message::{Body, Message};
 use crate::mls::{EncryptedPayload, MlsContent};
 use crate::number::Seq;
 use crate::sha256::Sha256;
-
-/// A value of the hash chain. All zero before the first message.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Chain(#[serde(with = "serde_bytes")] pub [u8; 32]);
-
-/// A SHA-256 digest, for example of a message body or of a secret that is compared but not stored.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Digest(#[serde(with = "serde_bytes")] pub [u8; 32]);
-
-/// 128 random bits that are hashed into a message's digest, so that the digest does not reveal the
-/// content. All zeros means that the salt is not yet assigned, has been erased, or is withheld.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Salt(#[serde(with = "serde_bytes")] pub [u8; 16]);
 
 impl Chain {
     /// Returns the chain value after `message`, given that `self` is the value before it. The
@@ -88,14 +71,28 @@ impl Chain {
     }
 }
 
-impl Digest {
-    /// Combines an unsalted hash with `salt`: `digest(body)` in the canonical form above.
-    #[must_use]
-    pub fn salted(&self, salt: &Salt) -> Self {
-        let hash = Sha256::new().chain_update(b"synod/salted/1").chain_update(salt.0);
-        Self(hash.chain_update(self.0).finalize())
+impl Body {
+    /// Returns the hash by which bodies are compared.
+    ///
+    /// It covers the text, attachments, references, mentions, link preview, custom data, system
+    /// flag and encrypted payload, but not the client's timestamp or the salt.
+    ///
+    /// The hash is unsalted, so anyone who has it could confirm a guess at the content. It must
+    /// therefore not be sent to clients, nor kept after the content is erased. [`Message::digest`]
+    /// returns the salted form.
+    pub fn digest(&self) -> Digest {
+        Digest::from_body(self)
     }
+}
 
+impl Message {
+    /// Returns the salted digest of the original content, whether or not that has been erased.
+    pub fn digest(&self) -> Digest {
+        self.erased.unwrap_or_else(|| self.body.digest().salted(&self.body.salt))
+    }
+}
+
+impl Digest {
     /// The salted digest of an edit's content.
     pub(crate) fn from_edit(edit: &MessageEdit, salt: &Salt) -> Self {
         let MetadataEdit { custom, mentions } = &edit.metadata;
@@ -198,25 +195,6 @@ fn hash_bytes(hash: &mut Sha256, bytes: &[u8]) {
     hash.update((bytes.len() as u64).to_be_bytes());
     hash.update(bytes);
 }
-
-macro_rules! impl_hex_fmt {
-    ($name:ident) => {
-        impl fmt::Display for $name {
-            fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-                hex::write(&self.0, out)
-            }
-        }
-
-        impl fmt::Debug for $name {
-            fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-                hex::write(&self.0, out)
-            }
-        }
-    };
-}
-
-impl_hex_fmt!(Chain);
-impl_hex_fmt!(Digest);
 
 #[cfg(test)]
 mod tests {

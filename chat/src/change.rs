@@ -6,19 +6,18 @@
 //! [`MessagePatch`] holds its current state. Replaying all changes in order always reproduces the
 //! patches.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::CustomData;
-use crate::chain::Digest;
-use crate::conversation::{Retention, Role};
+use crate::custom::CustomData;
+use crate::digest::Digest;
 use crate::id::{DeviceId, MessageId, UserId};
 use crate::message::{Body, Message};
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::slot::ConversationId;
+use crate::state::{Retention, Role};
 
 /// One entry of a conversation's change log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,20 +1,26 @@
 //! Commands of the conversation state machine, and the rows that the caller must prefetch for them.
 
+mod user;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::CustomData;
-use crate::chain::Digest;
 use crate::change::{ChangeDedupRecord, ChangeMessage, MessagePatch, MessageWithPatch};
-use crate::conversation::{
-    Blocks, ChannelAuthor, ChannelMember, CleanupCommand, Departure, HistoryVisibility,
-    InvitationId, Posting, Retention, Role, RolePermissions,
-};
+use crate::custom::CustomData;
+use crate::digest::Digest;
 use crate::fingerprint::Fingerprint;
 use crate::id::{DeviceId, GroupId, MessageId, UserId};
 use crate::message::Body;
+use crate::name::GroupOrigin;
 use crate::number::{ChangeNumber, GrantEpoch, OrderNumber, Seq, Timestamp};
+use crate::permission::RolePermissions;
+use crate::state::{
+    Blocks, ChannelAuthor, ChannelMember, Cursor, Departure, HistoryVisibility, InvitationId,
+    Posting, Retention, Role, SenderState,
+};
 use crate::tag::Tag;
-use crate::target::{MessageHeader, PatchSummary};
+use crate::target::{MessageHeader, PatchSummary, TargetPart};
+use crate::unreadable::UnreadableRanges;
+pub use user::{AccountUpdate, ListFlag, SummaryUpdate, UserCommand};
 
 /// A command to a conversation. `by`, `sender` and `user` were authenticated before the command was
 /// proposed.
@@ -45,7 +51,7 @@ pub enum Command {
         /// Whether a user or an import chose the group's id. The shard stores this value, which
         /// decides whether history may be imported into the group. It is `None` for other groups,
         /// such as those with a generated id.
-        origin: Option<crate::GroupOrigin>,
+        origin: Option<GroupOrigin>,
         /// Its permissions, tags and avatar.
         settings: GroupSettings,
     },
@@ -224,7 +230,7 @@ pub enum Command {
         ///
         /// These messages are never reported as read, except for those that the user had already
         /// read.
-        unreadable: crate::UnreadableRanges,
+        unreadable: UnreadableRanges,
     },
     /// Advances a device's delivery cursor but not its [foreground position](crate::Cursor::foreground).
     ConfirmInBackground {
@@ -344,6 +350,22 @@ impl PrefetchedRows {
     pub(crate) fn departure(&self, user: &UserId) -> Departure {
         self.departures.get(user).copied().unwrap_or_default()
     }
+
+    pub(crate) fn header(&self) -> Result<MessageHeader, TargetPart> {
+        let derived = self.target.as_ref().map(|target| MessageHeader::from(&*target.message));
+        derived.or_else(|| self.target_header.clone()).ok_or(TargetPart::Header)
+    }
+
+    pub(crate) fn summary(&self) -> Result<PatchSummary, TargetPart> {
+        let derived = self.patch().map(PatchSummary::from);
+        derived.or_else(|| self.target_summary.clone()).ok_or(TargetPart::Summary)
+    }
+
+    /// Returns the patch of the target message. It is taken from `target` if the whole message was
+    /// prefetched, and otherwise from `target_patch`.
+    pub fn patch(&self) -> Option<&MessagePatch> {
+        self.target.as_ref().map(|target| &target.patch).or(self.target_patch.as_ref())
+    }
 }
 
 /// The deduplication record of an accepted message, keyed by device and message id.
@@ -358,4 +380,108 @@ pub struct SendDedupRecord {
     /// The unsalted hash of the message's stored body. `None` once the message has been deleted or
     /// has expired.
     pub digest: Option<Digest>,
+}
+
+/// A command that the cluster issues itself, not on behalf of a member. The proposer has already
+/// checked that the command is authorized.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CleanupCommand {
+    /// Deletes a message. The change log records the deletion as if the message's sender had made
+    /// it.
+    DeleteMessage {
+        /// The message to delete.
+        seq: Seq,
+    },
+    /// Removes a user's reaction from a message.
+    EraseReaction {
+        /// The user who reacted.
+        user: UserId,
+        /// The message reacted to.
+        seq: Seq,
+        /// The number of the change that recorded the reaction. It is used only for validation:
+        /// version 0.1 refused a number outside the change log, and replaying that version's
+        /// commands must give the same state.
+        change: ChangeNumber,
+    },
+    /// Closes a direct conversation for good, because one of its users was deleted.
+    CloseDirect {
+        /// The deleted user.
+        user: UserId,
+    },
+    /// Permanently deletes a direct conversation, in the same way that
+    /// [`Command::DeleteGroup`](crate::Command::DeleteGroup) deletes a group. Needs feature level
+    /// 2.
+    DeleteDirect,
+    /// Removes a user from a channel, even if the channel then has no owner. Issued when the user
+    /// was deleted, or has blocked the user who added them.
+    LeaveChannel {
+        /// The user to remove.
+        user: UserId,
+    },
+    /// Deletes some member rows of a deleted channel, and removes the channel from those users'
+    /// conversation lists.
+    PurgeMembers {
+        /// At most [`CHANNEL_BATCH_MAX`](crate::limits::CHANNEL_BATCH_MAX) former members.
+        members: BTreeSet<UserId>,
+    },
+    /// Deletes the [`Cursor`] and [`SenderState`] rows of a device that has no session. Their
+    /// positions and message count are first merged into the user's [`MemberHistory`](crate::MemberHistory).
+    ///
+    /// The command is refused ([`Refusal::NotAllowed`](crate::Refusal::NotAllowed)) if the stored rows differ from `cursor` and
+    /// `sender_state`. Without this check, a delayed command could remove what a later session with
+    /// the same device id has written.
+    RemoveDevice {
+        /// The device's user.
+        user: UserId,
+        /// The device to remove.
+        device: DeviceId,
+        /// Its cursor as the proposer read it.
+        cursor: Option<Cursor>,
+        /// The device's sender state, as the node that proposed this command read it.
+        sender_state: Option<SenderState>,
+    },
+}
+
+impl CleanupCommand {
+    /// Returns the message to prefetch as [`PrefetchedRows::target`], if any.
+    ///
+    /// [`Self::EraseReaction`] needs only the message's patch. A deletion that is refused needs
+    /// only the patch and the header.
+    pub fn target(&self) -> Option<Seq> {
+        match self {
+            Self::DeleteMessage { seq } | Self::EraseReaction { seq, .. } => Some(*seq),
+            Self::CloseDirect { .. }
+            | Self::DeleteDirect
+            | Self::LeaveChannel { .. }
+            | Self::PurgeMembers { .. }
+            | Self::RemoveDevice { .. } => None,
+        }
+    }
+}
+
+/// Whether a confirmation marks messages as read, and whether other members see that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadMode {
+    /// Delivered only, to a connection in the background.
+    Background,
+    /// Delivered only.
+    Unread,
+    /// Read, with a read receipt.
+    Public,
+    /// Read, without a read receipt.
+    Hidden,
+}
+
+impl ReadMode {
+    pub(crate) fn from_flags(read: bool, hidden: bool) -> Self {
+        match (read, hidden) {
+            (false, _) => Self::Unread,
+            (true, false) => Self::Public,
+            (true, true) => Self::Hidden,
+        }
+    }
+
+    pub(crate) fn is_read(self) -> bool {
+        matches!(self, Self::Public | Self::Hidden)
+    }
 }

@@ -1,21 +1,27 @@
 //! The result of applying a conversation command: the outcome, the event, the rows to write, and
 //! the operations to send to other shards.
 
+mod user;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::change::{Change, ChangeWriteSet};
 use crate::command::SendDedupRecord;
-use crate::conversation::{
-    Blocks, ChannelAuthor, ChannelMember, Cursor, Departure, InvitationId, ReceiptWatermarks,
-    UsageReport, UserProgress,
-};
-use crate::id::{DeviceId, GroupId, UserId};
+use crate::custom::CustomData;
+use crate::digest::Chain;
+use crate::id::{DeviceId, UserId};
 use crate::message::Message;
 use crate::number::{ChangeNumber, Seq};
 use crate::outcome::Outcome;
 use crate::slot::ConversationId;
-use crate::user::BlockListEntry;
+use crate::state::{
+    Adder, BlockListEntry, Blocks, ChannelAuthor, ChannelMember, Cursor, Departure, InvitationId,
+    ListTarget, PrivateChange, ReceiptWatermarks, UserProgress, WakeId,
+};
+use crate::tag::Tag;
+use crate::usage::UsageReport;
+pub use user::{EntryFlags, PushWriteSet, UserApplyResult, UserEvent, UserWriteSet};
 
 /// The result of applying a conversation command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,13 +129,13 @@ pub struct WriteSet {
     pub expired: Option<Box<ExpiryWriteSet>>,
     /// The new custom data of a group. It is stored in a separate row, so that sending a message
     /// does not rewrite it.
-    pub group_custom: Option<crate::CustomData>,
+    pub group_custom: Option<CustomData>,
     /// The new image of a group's avatar, which is stored in a separate row. An empty image deletes
     /// the row.
     pub group_avatar: Option<Vec<u8>>,
     /// The tags that were added to or removed from the group. To tell which, check whether the head
     /// now has the tag.
-    pub tags: BTreeSet<crate::Tag>,
+    pub tags: BTreeSet<Tag>,
     /// Whether the retention period changed.
     pub retention: bool,
     /// The users whose membership changed. The row of a user who is no longer a member must be
@@ -159,15 +165,6 @@ pub struct WriteSet {
     pub private: Option<(UserId, PrivateChange)>,
 }
 
-/// The private fields of a [`Member`](crate::Member) after one of them has changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct PrivateChange {
-    /// See [`Member::cleared`](crate::Member::cleared).
-    pub cleared: Option<Seq>,
-    /// See [`Member::marked_unread`](crate::Member::marked_unread).
-    pub marked_unread: bool,
-}
-
 /// The rows to write when messages expire.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiryWriteSet {
@@ -178,7 +175,7 @@ pub struct ExpiryWriteSet {
     pub removed: Vec<Seq>,
     /// The value of the hash chain after message `up_to`. Verification of the remaining messages
     /// starts from this value.
-    pub checkpoint: crate::Chain,
+    pub checkpoint: Chain,
     /// Edits of the expired messages, whose text must be dropped with
     /// [`ChangeKind::erase`](crate::ChangeKind::erase).
     pub erased_edits: Vec<ChangeNumber>,
@@ -204,7 +201,7 @@ pub enum OutboxOp {
         to: ListTarget,
         /// Who added the user to the conversation, if the user did not ask for it. Below feature
         /// level 3, the shard drops this field.
-        adder: Option<crate::Adder>,
+        adder: Option<Adder>,
     },
     /// Updates the user's block list.
     ListBlock {
@@ -232,7 +229,7 @@ pub enum OutboxOp {
         /// The conversation that has changed.
         conversation: ConversationId,
         /// Identifies the change.
-        wake: crate::WakeId,
+        wake: WakeId,
     },
     /// Updates the bytes that count against the user's storage quota.
     ReportUsage {
@@ -267,14 +264,4 @@ impl OutboxOp {
             | Self::ReportUsage { conversation, .. } => *conversation,
         }
     }
-}
-
-/// What an entry in a user's conversation list refers to: the other user of a direct conversation,
-/// or a group.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum ListTarget {
-    /// The other user of a direct conversation.
-    Peer(UserId),
-    /// A group.
-    Group(GroupId),
 }

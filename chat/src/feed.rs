@@ -8,11 +8,13 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::change::ChangeKind;
-use crate::conversation::Conversation;
+use crate::custom::CustomData;
+use crate::digest::Digest;
 use crate::event::{ApplyResult, Event};
 use crate::id::UserId;
+use crate::report::REPORTS_SLOT;
 use crate::slot::{CanonicalId, ConversationId};
-use crate::user::{AccountState, User};
+use crate::state::{AccountState, Conversation, User};
 
 /// The type of a [`FeedEvent`]. The numbers are stored, so they never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -126,7 +128,7 @@ impl EventSubject {
             Self::Message(message) | Self::Reaction(message, _) => message.conversation.slot(),
             Self::Member(id, _) | Self::Conversation(id) => id.slot(),
             Self::User(user) => user.slot(),
-            Self::Report(..) => crate::REPORTS_SLOT,
+            Self::Report(..) => REPORTS_SLOT,
         }
     }
 }
@@ -208,8 +210,8 @@ pub fn conversation_events(
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserSummary {
     display_name: String,
-    avatar: Option<crate::Digest>,
-    custom: Option<crate::CustomData>,
+    avatar: Option<Digest>,
+    custom: Option<CustomData>,
     state: AccountState,
 }
 

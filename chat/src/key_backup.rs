@@ -17,7 +17,7 @@ use crate::id::IdError;
 use crate::limits::{BACKUP_ID_BYTES_MAX, ROW_OVERHEAD_BYTES};
 use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
-use crate::user::{AccountState, User};
+use crate::state::{AccountState, User};
 
 /// Identifies the key that encrypts a backup. Written as 32 lowercase hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

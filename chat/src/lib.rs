@@ -9,6 +9,9 @@
 //! caller prefetches the rows that a command needs, applies the command, and then persists the
 //! result.
 //!
+//! The types (`state`, `command`, `event`, `message`, `change`) import no rules. The rules
+//! (`conversation`, `user`) import the types.
+//!
 //! # One message
 //!
 //! Replicas agree only on the order of commands, so every rule that depends on a conversation's
@@ -48,6 +51,7 @@ mod change;
 mod command;
 mod conversation;
 mod custom;
+mod digest;
 mod event;
 mod feed;
 mod fingerprint;
@@ -61,15 +65,18 @@ mod mls;
 mod name;
 mod number;
 mod outcome;
+mod permission;
 mod push;
 mod report;
 mod sha256;
 mod size;
 mod slot;
+mod state;
 mod tag;
 mod target;
 mod unread;
 mod unreadable;
+mod usage;
 mod user;
 mod webhook;
 
@@ -77,24 +84,23 @@ pub use asset::{
     Asset, AssetApplyResult, AssetCharge, AssetCommand, AssetId, Holder, StorageCommand,
     StorageUsage, apply_asset, apply_storage, apply_usage_report, raise_grant_epoch,
 };
-pub use chain::{Chain, Digest, Salt};
 pub use change::{
     Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageEdit, MessageOp,
     MessagePatch, MessageWithPatch, MetadataEdit, Reaction,
 };
-pub use command::{Command, GroupSettings, PrefetchedRows, SendDedupRecord, SendMessage};
+pub use command::{
+    AccountUpdate, CleanupCommand, Command, GroupSettings, ListFlag, PrefetchedRows,
+    SendDedupRecord, SendMessage, SummaryUpdate, UserCommand,
+};
 pub use conversation::{
-    Blocks, ChannelAuthor, ChannelHead, ChannelMember, CleanupCommand, Conversation,
-    ConversationHead, ConversationKind, ConversationView, Cursor, Departure, EncryptionState,
-    HistoryVisibility, InvitationId, LowestTwo, MEMBERS_WITHOUT_SUMMARY_MAX, Member, MemberHistory,
-    MemberUnreadable, Permission, Permissions, Posting, ReceiptSummary, ReceiptWatermarks,
-    Retention, RetentionSpan, Role, RolePermissions, SenderState, SeqHistogram, UnreadableByMember,
-    Usage, UsageReport, UserProgress, UserUnreadable, apply, missing_target_part, successors,
+    ConversationView, MEMBERS_WITHOUT_SUMMARY_MAX, ReceiptSummary, SeqHistogram, apply,
+    missing_target_part, successors,
 };
 pub use custom::{CustomData, CustomDataError};
+pub use digest::{Chain, Digest, Salt, avatar_digest};
 pub use event::{
-    ApplyResult, Event, ExpiryWriteSet, ListTarget, MemberDeparture, OutboxOp, PrivateChange,
-    WriteSet,
+    ApplyResult, EntryFlags, Event, ExpiryWriteSet, MemberDeparture, OutboxOp, PushWriteSet,
+    UserApplyResult, UserEvent, UserWriteSet, WriteSet,
 };
 pub use feed::{EventSubject, EventType, FeedEvent, UserSummary, conversation_events, user_event};
 pub use fingerprint::{Fingerprint, MessageIdHash};
@@ -109,23 +115,29 @@ pub use mls::{EncryptedPayload, Handshake, MlsContent, mls_base_epoch, mls_group
 pub use name::{GroupOrigin, NAME_CLAIM_LEASE_MS, NameClaim, claim_name};
 pub use number::{ChangeNumber, Epoch, GrantEpoch, OrderNumber, Seq, Timestamp};
 pub use outcome::{CommitInfo, Conflict, Outcome, Refusal};
+pub use permission::{Permission, Permissions, RolePermissions};
 pub use push::{
     DeadLetter, PushAddress, PushAlert, PushClaim, PushCommand, PushDisplay, PushId,
     PushNotification, PushRegistration, PushTarget, replace_push_claim,
 };
 pub use report::{OpenReports, REPORTS_SLOT, Report, ReportCommand, ReportContext, create_report};
 pub use slot::{CanonicalId, ConversationId, SLOTS, slot_of};
+pub use state::{
+    AccountOrigin, AccountState, Adder, AddressDigest, BlockListEntry, Blocks, ChannelAuthor,
+    ChannelHead, ChannelMember, Cleanup, Conversation, ConversationHead, ConversationKind,
+    ConversationListEntry, Cursor, Departure, Device, EncryptionState, EntrySummary,
+    HistoryVisibility, InvitationId, IssuerName, ListHead, ListIndex, ListStart, ListTarget,
+    ListVersion, LowestTwo, Member, MemberHistory, MemberUnreadable, NotificationLevel, Posting,
+    PrivateChange, ReceiptWatermarks, Retention, RetentionSpan, Role, SenderState, UndatedToken,
+    UndatedTokens, UnreadTotal, UnreadableByMember, UnsolicitedCount, User, UserProgress,
+    UserUnreadable, WakeId, last_activity,
+};
 pub use tag::{TAG_BYTES_MAX, TAGS_MAX, Tag, TagError};
 pub use target::{MessageHeader, PatchSummary, TargetPart};
 pub use unread::{UNREAD_BLOCK_SEQS, Unread, UnreadBlock, UnreadItem, UserHash};
 pub use unreadable::{UnreadableRanges, UnreadableRangesError};
-pub use user::{
-    AccountOrigin, AccountState, AccountUpdate, Adder, AddressDigest, BlockListEntry, Cleanup,
-    ConversationListEntry, Device, EntryFlags, EntrySummary, IssuerName, ListFlag, ListHead,
-    ListIndex, ListStart, ListVersion, NotificationLevel, PushWriteSet, SummaryUpdate,
-    UndatedToken, UndatedTokens, UnreadTotal, UnsolicitedCount, User, UserApplyResult, UserCommand,
-    UserEvent, UserWriteSet, WakeId, apply_user, avatar_digest, last_activity,
-};
+pub use usage::{Usage, UsageReport};
+pub use user::apply_user;
 pub use webhook::{
     WEBHOOK_SLOT, WEBHOOKS_MAX, Webhook, WebhookCommand, WebhookProgress, Webhooks, apply_webhook,
 };

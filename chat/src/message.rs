@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::CustomData;
 use crate::asset::AssetId;
-use crate::chain::{Chain, Digest, Salt};
+use crate::custom::CustomData;
+use crate::digest::{Chain, Digest, Salt};
 use crate::id::{DeviceId, MessageId, UserId};
 use crate::mls::{EncryptedPayload, Handshake};
 use crate::number::{OrderNumber, Seq, Timestamp};
@@ -93,18 +93,6 @@ pub struct Body {
 }
 
 impl Body {
-    /// Returns the hash by which bodies are compared.
-    ///
-    /// It covers the text, attachments, references, mentions, link preview, custom data, system
-    /// flag and encrypted payload, but not the client's timestamp or the salt.
-    ///
-    /// The hash is unsalted, so anyone who has it could confirm a guess at the content. It must
-    /// therefore not be sent to clients, nor kept after the content is erased. [`Message::digest`]
-    /// returns the salted form.
-    pub fn digest(&self) -> Digest {
-        Digest::from_body(self)
-    }
-
     /// Returns the handshake, if the body is one.
     pub fn handshake(&self) -> Option<&Handshake> {
         self.encrypted.as_ref().and_then(|payload| payload.handshake())
@@ -173,11 +161,6 @@ pub struct Message {
 }
 
 impl Message {
-    /// Returns the salted digest of the original content, whether or not that has been erased.
-    pub fn digest(&self) -> Digest {
-        self.erased.unwrap_or_else(|| self.body.digest().salted(&self.body.salt))
-    }
-
     /// Returns whether the message has anything to read. A deleted message, an expired message and
     /// a handshake do not.
     pub fn has_content(&self) -> bool {

@@ -4,6 +4,7 @@
 use std::fmt;
 
 use crate::number::{ChangeNumber, Epoch, OrderNumber, Seq, Timestamp};
+use crate::permission::Permissions;
 
 /// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,7 +127,7 @@ refusals! {
     /// The user's role, or the kind or state of the target, does not permit the operation.
     NotAllowed = "not_allowed",
     /// The backend has not given the user's role in this managed group the `missing` permissions.
-    LacksPermission { missing: crate::Permissions } = "lacks_permission",
+    LacksPermission { missing: Permissions } = "lacks_permission",
     /// Only the channel's owners and admins may post in it.
     PostingNotAllowed = "posting_not_allowed",
     /// The last owner cannot leave a channel that has other members but no admin.
@@ -259,7 +260,7 @@ trait RefusalNumber: Sized {
     fn from_number(number: u64) -> Self;
 }
 
-impl RefusalNumber for crate::Permissions {
+impl RefusalNumber for Permissions {
     fn number(&self) -> u64 {
         self.0.into()
     }

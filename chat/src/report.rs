@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::custom::CustomData;
 use crate::id::UserId;
 use crate::limits::OPEN_REPORTS_MAX;
+use crate::message::{Attachment, LinkPreview};
 use crate::number::{OrderNumber, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::CanonicalId;
-use crate::{Attachment, CustomData};
 
 /// The slot that stores all reports.
 pub const REPORTS_SLOT: u16 = 0;
@@ -58,7 +59,7 @@ pub struct ReportContext {
     pub mentions: BTreeSet<UserId>,
     /// The preview of a link.
     #[serde(default)]
-    pub link_preview: Option<Box<crate::LinkPreview>>,
+    pub link_preview: Option<Box<LinkPreview>>,
     /// Each user's reaction.
     pub reactions: BTreeMap<UserId, String>,
 }

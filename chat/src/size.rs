@@ -4,6 +4,9 @@
 //! proposing, so a command that exceeds a limit never reaches the log. The `match` expressions have
 //! no wildcard arm, so that each new command must be added to them.
 
+use crate::asset::AssetCommand;
+use crate::change::MessageOp;
+use crate::command::{CleanupCommand, Command, GroupSettings, UserCommand};
 use crate::limits::{
     ATTACHMENTS_MAX, AVATAR_BYTES_MAX, CHANNEL_BATCH_MAX, CLIENT_TIMESTAMP_BYTES_MAX,
     HANDSHAKE_BYTES_MAX, HOLDERS_MAX, KEY_PACKAGE_BYTES_MAX, MEDIA_TYPE_BYTES_MAX, MEMBERS_MAX,
@@ -11,10 +14,11 @@ use crate::limits::{
     PREVIEW_TEXT_BYTES_MAX, PREVIEW_URL_BYTES_MAX, PUSH_TOKEN_BYTES_MAX, REACTION_BYTES_MAX,
     REASON_BYTES_MAX, REPORT_REASON_BYTES_MAX, START_SEQS_MAX, TEXT_BYTES_MAX, URI_BYTES_MAX,
 };
-use crate::{
-    AssetCommand, Body, CleanupCommand, Command, MessageOp, PushCommand, PushTarget, Refusal,
-    Report, UserCommand,
-};
+use crate::message::Body;
+use crate::outcome::Refusal;
+use crate::push::{PushCommand, PushTarget};
+use crate::report::Report;
+use crate::tag::TAGS_MAX;
 
 impl Command {
     /// Checks the limits that do not depend on the conversation.
@@ -80,10 +84,10 @@ impl Command {
     }
 }
 
-fn check_settings(settings: &crate::GroupSettings) -> Result<(), Refusal> {
+fn check_settings(settings: &GroupSettings) -> Result<(), Refusal> {
     check_bytes(settings.avatar.as_ref().map_or(0, Vec::len), AVATAR_BYTES_MAX)?;
     let tags = settings.tags.as_ref().map_or(0, |tags| tags.len());
-    check(tags, crate::TAGS_MAX).map_err(|limit| Refusal::TooLarge { limit })
+    check(tags, TAGS_MAX).map_err(|limit| Refusal::TooLarge { limit })
 }
 
 impl UserCommand {

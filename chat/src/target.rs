@@ -7,8 +7,12 @@
 
 use std::collections::BTreeSet;
 
+use crate::change::MessagePatch;
+use crate::digest::Salt;
+use crate::id::UserId;
 use crate::limits::REACTIONS_MAX;
-use crate::{ChangeNumber, Message, MessagePatch, PrefetchedRows, Salt, UserId};
+use crate::message::Message;
+use crate::number::ChangeNumber;
 
 /// The fields of a message that are needed to check an edit, deletion, reaction or pin. These
 /// fields stay the same until the message is erased.
@@ -58,34 +62,16 @@ impl From<&MessagePatch> for PatchSummary {
 }
 
 /// The part of a change's target message that must be fetched next, before the change can be
-/// applied. Each variant names a field of [`PrefetchedRows`].
+/// applied. Each variant names a field of [`PrefetchedRows`](crate::PrefetchedRows).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetPart {
-    /// [`PrefetchedRows::target_header`].
+    /// [`PrefetchedRows::target_header`](crate::PrefetchedRows::target_header).
     Header,
-    /// [`PrefetchedRows::target_summary`].
+    /// [`PrefetchedRows::target_summary`](crate::PrefetchedRows::target_summary).
     Summary,
-    /// [`PrefetchedRows::target_patch`]. It is needed for a reaction that will be accepted.
+    /// [`PrefetchedRows::target_patch`](crate::PrefetchedRows::target_patch). It is needed for a reaction that will be accepted.
     Patch,
-    /// [`PrefetchedRows::target`], which is the whole message. It is needed for an edit or a
+    /// [`PrefetchedRows::target`](crate::PrefetchedRows::target), which is the whole message. It is needed for an edit or a
     /// deletion that will be accepted.
     Whole,
-}
-
-impl PrefetchedRows {
-    pub(crate) fn header(&self) -> Result<MessageHeader, TargetPart> {
-        let derived = self.target.as_ref().map(|target| MessageHeader::from(&*target.message));
-        derived.or_else(|| self.target_header.clone()).ok_or(TargetPart::Header)
-    }
-
-    pub(crate) fn summary(&self) -> Result<PatchSummary, TargetPart> {
-        let derived = self.patch().map(PatchSummary::from);
-        derived.or_else(|| self.target_summary.clone()).ok_or(TargetPart::Summary)
-    }
-
-    /// Returns the patch of the target message. It is taken from `target` if the whole message was
-    /// prefetched, and otherwise from `target_patch`.
-    pub fn patch(&self) -> Option<&MessagePatch> {
-        self.target.as_ref().map(|target| &target.patch).or(self.target_patch.as_ref())
-    }
 }

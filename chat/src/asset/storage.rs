@@ -6,10 +6,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::conversation::UsageReport;
 use crate::limits::CHARGE_BYTES_MIN;
 use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
+use crate::usage::UsageReport;
 
 /// A user's total storage usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

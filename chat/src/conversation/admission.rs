@@ -6,70 +6,17 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use super::membership::{admit, remove_member};
-use super::{Conversation, Permission, head_info, outcome_only, refused};
+use super::result::{head_info, outcome_only, refused};
 use crate::command::PrefetchedRows;
 use crate::event::ApplyResult;
 use crate::id::UserId;
 use crate::limits::REVOKED_INVITATIONS_MAX;
-use crate::number::{ChangeNumber, Timestamp};
+use crate::number::Timestamp;
 use crate::outcome::{Outcome, Refusal};
+use crate::permission::Permission;
 use crate::slot::ConversationId;
-
-/// Records why a user is not a member of a group. The record is deleted when the user joins.
-///
-/// The three fields are independent, so that removing or unbanning a user does not erase the fact
-/// that the user left.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Departure {
-    /// The user left, so other users cannot add them.
-    pub left: bool,
-    /// If another member removed the user, the group's [invitation
-    /// epoch](crate::ConversationHead::invitation_epoch) just after that removal. Otherwise 0.
-    ///
-    /// The user cannot rejoin with an invitation that was created before that epoch.
-    pub removed: ChangeNumber,
-    /// The user is banned: they can neither be added nor join by invitation.
-    pub banned: bool,
-}
-
-impl Departure {
-    /// Returns the record for a user whose membership has just ended.
-    ///
-    /// `left` is true if the user left voluntarily, and false if they were removed. For a removal,
-    /// `number` is the removal's change number or membership epoch. Otherwise it is ignored.
-    pub(super) fn after_removal(left: bool, number: ChangeNumber) -> Self {
-        Self { left, removed: if left { ChangeNumber(0) } else { number }, banned: false }
-    }
-
-    /// Checks that the user may be added to the group.
-    ///
-    /// `by_user` is true if another user is adding them. It is false if the application's backend
-    /// is adding them, or if they are accepting an invitation.
-    ///
-    /// # Errors
-    /// `Banned` if the user is banned. `LeftGroup` if the user has left the group and `by_user` is
-    /// true.
-    pub fn check_addable(self, by_user: bool) -> Result<(), Refusal> {
-        match self {
-            Self { banned: true, .. } => Err(Refusal::Banned),
-            Self { left: true, .. } if by_user => Err(Refusal::LeftGroup),
-            _ => Ok(()),
-        }
-    }
-}
-
-/// Identifies an invitation among those of one inviter to one group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct InvitationId {
-    /// When it expires.
-    pub expires_at: Timestamp,
-    /// The group's [invitation epoch](crate::ConversationHead::invitation_epoch) at the time when
-    /// the invitation was created.
-    pub change: ChangeNumber,
-}
+use crate::state::{Conversation, Departure, InvitationId};
 
 impl Conversation {
     /// Checks that an invitation created by `inviter` allows `user` to join at time `at`.

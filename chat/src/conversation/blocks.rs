@@ -4,35 +4,14 @@
 //! block and the messages that it must refuse are therefore ordered by the same log. The blocker's
 //! [list](crate::User::blocks) of blocked users is only a copy.
 
-use serde::{Deserialize, Serialize};
-
-use super::{Conversation, ConversationKind, outcome_only, refused};
+use super::result::{outcome_only, refused};
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, OutboxOp};
 use crate::id::UserId;
 use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::ConversationId;
-use crate::user::BlockListEntry;
-
-/// Which of two users has blocked the other.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Blocks {
-    /// The user with the lower id has blocked the other.
-    pub by_low: bool,
-    /// The user with the higher id has blocked the other.
-    pub by_high: bool,
-    /// The time of the last update. Strictly increasing, so it serves as a version.
-    pub changed_at: Timestamp,
-}
-
-impl Blocks {
-    /// Returns whether `blocker` has blocked `user`. They must be the two users whose blocks this
-    /// row stores.
-    pub fn has_blocked(self, blocker: &UserId, user: &UserId) -> bool {
-        if blocker < user { self.by_low } else { self.by_high }
-    }
-}
+use crate::state::{BlockListEntry, Blocks, Conversation, ConversationKind};
 
 /// Returns a refusal if this is a direct conversation and the other user has blocked `user`.
 pub(super) fn check_not_blocked(

@@ -16,48 +16,25 @@
 use std::sync::Arc;
 
 use super::blocks::check_not_blocked;
-use super::{Conversation, Permission, Permissions, channel, outcome_only, pins};
-use crate::chain::Digest;
+use super::change_log::{append_change, change_info};
+use super::result::outcome_only;
+use super::{channel, pins};
 use crate::change::{
     Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageEdit, MessageOp,
     MessagePatch, MetadataEdit, Reaction,
 };
 use crate::command::PrefetchedRows;
+use crate::digest::Digest;
 use crate::event::{ApplyResult, Event, WriteSet};
 use crate::id::{DeviceId, UserId};
 use crate::limits::{EDITS_MAX, REACTIONS_MAX};
 use crate::message::{Body, Message};
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
+use crate::permission::{Permission, Permissions};
 use crate::slot::ConversationId;
+use crate::state::Conversation;
 use crate::target::{PatchSummary, TargetPart};
-
-/// Creates a change with the next change number and advances the head.
-pub(super) fn append_change(
-    conversation: &mut Conversation,
-    id: ConversationId,
-    at: Timestamp,
-    by: &UserId,
-    kind: ChangeKind,
-) -> Arc<Change> {
-    let head = &mut conversation.head;
-    let change = Change {
-        conversation: id,
-        number: head.last_change.next(),
-        by: by.clone(),
-        at: at.max(head.last_at).max(head.last_change_at),
-        after: head.last_seq,
-        kind,
-    };
-    head.last_change = change.number;
-    head.last_change_at = change.at;
-    Arc::new(change)
-}
-
-pub(super) fn change_info(change: &Change) -> CommitInfo {
-    let seq = change.kind.seq().unwrap_or(change.after);
-    CommitInfo { seq, at: change.at, change: change.number, ..CommitInfo::default() }
-}
 
 /// Why the checks of a change did not pass.
 enum Stop {

@@ -14,85 +14,20 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
-use super::changes::append_change;
-use super::membership::{group_changed, promote_successor, successors};
-use super::{
-    CleanupCommand, Conversation, ConversationHead, Departure, Member, Permission, Role, head_info,
-    outcome_only, refused,
-};
+use super::change_log::{append_change, group_changed};
+use super::result::{head_info, outcome_only, refused};
+use super::succession::{promote_successor, successors};
 use crate::change::ChangeKind;
-use crate::command::{Command, PrefetchedRows};
+use crate::command::{CleanupCommand, Command, PrefetchedRows};
 use crate::event::{ApplyResult, Event, OutboxOp, WriteSet};
 use crate::id::{DeviceId, UserId};
 use crate::limits::{CHANNEL_BATCH_MAX, CHANNEL_MEMBERS_MAX, MENTIONS_MAX};
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::ConversationId;
-
-/// The part of a conversation's head that only a channel has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChannelHead {
-    /// The number of members, including owners and admins. In a deleted channel, the number of
-    /// member rows that are yet to be deleted.
-    pub member_count: u64,
-    /// A counter that starts at [`Self::FIRST_EPOCH`] and advances whenever users join or leave.
-    ///
-    /// In a channel, this counter establishes the order of invitations and of updates to users'
-    /// conversation lists. Other groups use the change number for that purpose.
-    pub membership_epoch: ChangeNumber,
-    /// Who may post. This value never changes, and does not apply to a managed channel.
-    pub posting: Posting,
-}
-
-/// Who may post in a channel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Posting {
-    /// Its owners and admins.
-    Admins,
-    /// Every member.
-    Members,
-}
-
-impl ChannelHead {
-    /// The membership epoch of a new channel.
-    pub const FIRST_EPOCH: ChangeNumber = ChangeNumber(1);
-}
-
-/// One user's membership in a channel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChannelMember {
-    /// The role, and when the user joined.
-    pub member: Member,
-    /// The read marker: the user has read all messages up to this seq on some device.
-    pub read: Seq,
-}
-
-impl ConversationHead {
-    /// Returns whether the conversation is a channel.
-    pub fn is_channel(&self) -> bool {
-        self.channel.is_some()
-    }
-
-    /// Returns who may post, or `None` if this is not a channel. For a managed channel, the result
-    /// is derived from the permissions of its ordinary members.
-    pub fn posting(&self) -> Option<Posting> {
-        let members_post = self.permissions(Role::Member).contains(Permission::Post);
-        self.channel.map(|_| if members_post { Posting::Members } else { Posting::Admins })
-    }
-
-    /// Returns the epoch to store in an invitation that is created now. Any later removal of a
-    /// member has a higher epoch.
-    pub fn invitation_epoch(&self) -> ChangeNumber {
-        self.channel.map_or(self.last_change, |channel| channel.membership_epoch)
-    }
-
-    /// Returns whether this is a deleted channel that still has member rows.
-    pub fn has_members_to_purge(&self) -> bool {
-        self.deleted && self.channel.is_some_and(|channel| channel.member_count > 0)
-    }
-}
+use crate::state::{
+    ChannelHead, ChannelMember, Conversation, ConversationHead, Departure, Member, Role,
+};
 
 impl Conversation {
     /// Returns the users whose [channel member rows](PrefetchedRows::channel_members) must be

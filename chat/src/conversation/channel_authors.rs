@@ -13,30 +13,12 @@
 //! rows to the conversation, so that the rules for groups apply unchanged. It removes them again
 //! after the command.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use super::progress::Progress;
-use super::{CleanupCommand, Conversation, MemberHistory, SenderState, Usage};
-use crate::command::{Command, PrefetchedRows};
+use crate::command::{CleanupCommand, Command, PrefetchedRows};
 use crate::event::WriteSet;
-use crate::id::{DeviceId, UserId};
-
-/// What a channel stores about a user who has posted, reacted or accepted an invitation.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ChannelAuthor {
-    /// The bytes that count against their storage quota.
-    pub usage: Usage,
-    /// The send state of each of the author's devices that has posted.
-    pub sender_states: BTreeMap<DeviceId, SenderState>,
-    /// The state that is kept from the author's former devices, whose sessions have ended.
-    pub history: Option<MemberHistory>,
-}
-
-impl ChannelAuthor {
-    fn has_posted(&self) -> bool {
-        !self.sender_states.is_empty() || self.history.is_some()
-    }
-}
+use crate::id::UserId;
+use crate::state::{ChannelAuthor, Conversation, Progress};
 
 impl Conversation {
     /// Returns the users whose [author rows](PrefetchedRows::channel_authors) must be prefetched

@@ -8,117 +8,17 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use super::changes::CheckedChange;
-use super::progress::{Progress, UserProgress};
-use super::{
-    Conversation, ConversationKind, Cursor, SenderState, UserUnreadable, changes, channel,
-    head_info, membership, outcome_only, refused,
-};
+use super::result::{head_info, outcome_only, refused};
+use super::{changes, channel, membership};
 use crate::change::MessageOp;
-use crate::command::PrefetchedRows;
+use crate::command::{CleanupCommand, PrefetchedRows};
 use crate::event::{ApplyResult, WriteSet};
 use crate::id::{DeviceId, UserId};
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{Outcome, Refusal};
 use crate::slot::ConversationId;
-
-/// A command that the cluster issues itself, not on behalf of a member. The proposer has already
-/// checked that the command is authorized.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CleanupCommand {
-    /// Deletes a message. The change log records the deletion as if the message's sender had made
-    /// it.
-    DeleteMessage {
-        /// The message to delete.
-        seq: Seq,
-    },
-    /// Removes a user's reaction from a message.
-    EraseReaction {
-        /// The user who reacted.
-        user: UserId,
-        /// The message reacted to.
-        seq: Seq,
-        /// The number of the change that recorded the reaction. It is used only for validation:
-        /// version 0.1 refused a number outside the change log, and replaying that version's
-        /// commands must give the same state.
-        change: ChangeNumber,
-    },
-    /// Closes a direct conversation for good, because one of its users was deleted.
-    CloseDirect {
-        /// The deleted user.
-        user: UserId,
-    },
-    /// Permanently deletes a direct conversation, in the same way that
-    /// [`Command::DeleteGroup`](crate::Command::DeleteGroup) deletes a group. Needs feature level
-    /// 2.
-    DeleteDirect,
-    /// Removes a user from a channel, even if the channel then has no owner. Issued when the user
-    /// was deleted, or has blocked the user who added them.
-    LeaveChannel {
-        /// The user to remove.
-        user: UserId,
-    },
-    /// Deletes some member rows of a deleted channel, and removes the channel from those users'
-    /// conversation lists.
-    PurgeMembers {
-        /// At most [`CHANNEL_BATCH_MAX`](crate::limits::CHANNEL_BATCH_MAX) former members.
-        members: BTreeSet<UserId>,
-    },
-    /// Deletes the [`Cursor`] and [`SenderState`] rows of a device that has no session. Their
-    /// positions and message count are first merged into the user's [`MemberHistory`].
-    ///
-    /// The command is refused ([`Refusal::NotAllowed`]) if the stored rows differ from `cursor` and
-    /// `sender_state`. Without this check, a delayed command could remove what a later session with
-    /// the same device id has written.
-    RemoveDevice {
-        /// The device's user.
-        user: UserId,
-        /// The device to remove.
-        device: DeviceId,
-        /// Its cursor as the proposer read it.
-        cursor: Option<Cursor>,
-        /// The device's sender state, as the node that proposed this command read it.
-        sender_state: Option<SenderState>,
-    },
-}
-
-impl CleanupCommand {
-    /// Returns the message to prefetch as [`PrefetchedRows::target`], if any.
-    ///
-    /// [`Self::EraseReaction`] needs only the message's patch. A deletion that is refused needs
-    /// only the patch and the header.
-    pub fn target(&self) -> Option<Seq> {
-        match self {
-            Self::DeleteMessage { seq } | Self::EraseReaction { seq, .. } => Some(*seq),
-            Self::CloseDirect { .. }
-            | Self::DeleteDirect
-            | Self::LeaveChannel { .. }
-            | Self::PurgeMembers { .. }
-            | Self::RemoveDevice { .. } => None,
-        }
-    }
-}
-
-/// What a conversation stores about a user, apart from the rows of the user's current devices.
-///
-/// It mainly holds the merged cursors and message counts of the user's ended (signed-out) devices.
-/// It is kept after the user has left the conversation.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberHistory {
-    /// The highest delivered and read positions of the ended devices.
-    pub progress: UserProgress,
-    /// The number of messages that were sent by the user's devices whose sessions have ended.
-    pub sent: u64,
-    /// An upper bound on the seqs of the messages that the ended devices sent.
-    pub sent_up_to: Seq,
-    /// Whether the user was deleted. The deletion closes the conversation. This is only set in a
-    /// direct conversation.
-    pub user_deleted: bool,
-    /// The messages that the user marked as read but could not decrypt, on any device.
-    pub unreadable: UserUnreadable,
-}
+use crate::state::{Conversation, ConversationKind, Cursor, Progress, SenderState};
 
 impl Conversation {
     /// Returns the number of messages that `user` has ever sent here, from any device.

@@ -13,40 +13,15 @@
 //!
 //! A channel has no cursors, only a read marker for each member.
 
-use super::{Conversation, Cursor, channel, outcome_only, refused, unreadable};
-use crate::command::PrefetchedRows;
+use super::result::{outcome_only, refused};
+use super::{channel, unreadable};
+use crate::command::{PrefetchedRows, ReadMode};
 use crate::event::{ApplyResult, Event, WriteSet};
 use crate::id::{DeviceId, UserId};
 use crate::number::{ChangeNumber, Seq};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
+use crate::state::{Conversation, Cursor};
 use crate::unreadable::UnreadableRanges;
-
-/// Whether a confirmation marks messages as read, and whether other members see that.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReadMode {
-    /// Delivered only, to a connection in the background.
-    Background,
-    /// Delivered only.
-    Unread,
-    /// Read, with a read receipt.
-    Public,
-    /// Read, without a read receipt.
-    Hidden,
-}
-
-impl ReadMode {
-    pub(super) fn from_flags(read: bool, hidden: bool) -> Self {
-        match (read, hidden) {
-            (false, _) => Self::Unread,
-            (true, false) => Self::Public,
-            (true, true) => Self::Hidden,
-        }
-    }
-
-    pub(super) fn is_read(self) -> bool {
-        matches!(self, Self::Public | Self::Hidden)
-    }
-}
 
 /// Returns the device's cursor, or a new cursor if the device has none. Returns `None` if the
 /// device's cursor belongs to another user, or if the conversation was closed because `user` was

@@ -10,9 +10,6 @@
 //! epochs are therefore refused. Messages are accepted again only after a new handshake from an
 //! author who knew of the removal.
 
-use serde::{Deserialize, Serialize};
-
-use super::{Conversation, ConversationHead, ConversationKind, Permission};
 use crate::asset::AssetId;
 use crate::id::UserId;
 use crate::limits::{ENCRYPTED_MEMBERS_MAX, EPOCHS_ACCEPTED, MEMBERS_MAX};
@@ -20,34 +17,8 @@ use crate::message::Body;
 use crate::mls::{Handshake, MlsContent};
 use crate::number::{ChangeNumber, Epoch};
 use crate::outcome::Refusal;
-
-/// The epoch state of an encrypted conversation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EncryptionState {
-    /// The current epoch, which is the number of handshakes so far; at least 1.
-    pub epoch: Epoch,
-    /// The oldest epoch whose messages are still accepted. After a member is removed, it is
-    /// `epoch + 1` until the next handshake replaces the keys, so no message is accepted in
-    /// between.
-    pub oldest: Epoch,
-    /// The number of the last change that removed a member. A handshake is accepted only if its
-    /// author has seen that change.
-    pub removal: ChangeNumber,
-}
-
-impl EncryptionState {
-    /// Returns whether a member was removed since the last handshake.
-    pub fn rekey_due(&self) -> bool {
-        self.oldest > self.epoch
-    }
-
-    pub(super) fn assert_invariants(&self, head: &ConversationHead) {
-        assert!(self.epoch > Epoch(0) && self.oldest > Epoch(0), "epoch 0 means unencrypted");
-        assert!(self.oldest <= self.epoch.next(), "at most one handshake is due");
-        assert!(self.epoch.0 < self.oldest.0 + EPOCHS_ACCEPTED, "only recent epochs are accepted");
-        assert!(self.removal <= head.last_change, "the removal is an existing change");
-    }
-}
+use crate::permission::Permission;
+use crate::state::{Conversation, ConversationHead, ConversationKind, EncryptionState};
 
 /// Returns the member limit, which is lower for encrypted conversations.
 pub(super) fn members_max(head: &ConversationHead) -> usize {

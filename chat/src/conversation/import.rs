@@ -2,13 +2,14 @@
 //! 0082).
 //!
 //! Imported messages form a prefix of the conversation, which ends at
-//! [`ConversationHead::imported`](super::ConversationHead). All messages up to that seq count as
+//! [`ConversationHead::imported`](crate::ConversationHead). All messages up to that seq count as
 //! read and delivered for every present and future member, so no cursor needs to be written. The
 //! sender need not be a member, and no event is published.
 
-use super::changes::{self, CheckedChange};
+use super::changes;
+use super::changes::CheckedChange;
+use super::result::{outcome_only, refused};
 use super::send::{accept, add_to_list_ops, check_grants, new_direct};
-use super::{Conversation, ConversationHead, outcome_only, refused};
 use crate::change::MessageOp;
 use crate::command::{PrefetchedRows, SendMessage};
 use crate::event::ApplyResult;
@@ -17,6 +18,7 @@ use crate::limits::REACTIONS_MAX;
 use crate::number::{OrderNumber, Seq, Timestamp};
 use crate::outcome::{Conflict, Outcome, Refusal};
 use crate::slot::ConversationId;
+use crate::state::{Conversation, ConversationHead};
 
 impl ConversationHead {
     /// Returns whether messages may still be imported, which is the case until the first message is

@@ -8,25 +8,28 @@
 //! For the commands that work differently in a channel, this module checks the permission and then
 //! calls [`channel`] to do the rest.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::changes::{self, append_change};
-use super::{
-    ChannelHead, Conversation, ConversationHead, ConversationKind, Departure, HistoryVisibility,
-    Member, Permission, Permissions, Posting, Role, RolePermissions, channel, encryption,
-    head_info, outcome_only, refused,
-};
-use crate::CustomData;
-use crate::change::{Change, ChangeKind, ChangeWriteSet};
+use super::change_log::{append_change, group_changed};
+use super::result::{head_info, outcome_only, refused};
+use super::succession::promote_successor;
+use super::{channel, encryption};
+use crate::change::ChangeKind;
 use crate::command::{Command, GroupSettings, PrefetchedRows};
-use crate::event::{ApplyResult, Event, ListTarget, MemberDeparture, OutboxOp, WriteSet};
+use crate::custom::CustomData;
+use crate::digest::avatar_digest;
+use crate::event::{ApplyResult, Event, MemberDeparture, OutboxOp, WriteSet};
 use crate::id::{GroupId, UserId};
 use crate::limits::{CHANNEL_BATCH_MAX, MEMBERS_MAX};
 use crate::number::{ChangeNumber, Timestamp};
 use crate::outcome::{Outcome, Refusal};
+use crate::permission::{Permission, Permissions, RolePermissions};
 use crate::slot::ConversationId;
+use crate::state::{
+    Adder, ChannelHead, Conversation, ConversationHead, ConversationKind, Departure,
+    HistoryVisibility, ListTarget, Member, Posting, Role,
+};
 
 /// The arguments of a group creation.
 pub(super) struct NewGroup<'a> {
@@ -370,7 +373,7 @@ fn apply_settings(head: &mut ConversationHead, settings: GroupSettings) -> Write
         head.tags = tags;
     }
     if let Some(image) = settings.avatar {
-        let digest = (!image.is_empty()).then(|| crate::avatar_digest(&image));
+        let digest = (!image.is_empty()).then(|| avatar_digest(&image));
         writes.group_avatar =
             (std::mem::replace(&mut head.avatar, digest) != digest).then_some(image);
     }
@@ -419,56 +422,6 @@ pub(super) fn set_role(
     group_changed(change, [user.clone()].into(), Vec::new())
 }
 
-/// Builds the result of an accepted group change.
-pub(super) fn group_changed(
-    change: Arc<Change>,
-    members: BTreeSet<UserId>,
-    outbox: Vec<OutboxOp>,
-) -> ApplyResult {
-    let outcome = Outcome::Accepted(changes::change_info(&change));
-    let writes = ChangeWriteSet {
-        change: Arc::clone(&change),
-        dedup: None,
-        patch: None,
-        keeps_text: false,
-        erased_message: None,
-        erased_edits: Vec::new(),
-    };
-    ApplyResult {
-        outcome,
-        event: Some(Event::Changed(change)),
-        writes: WriteSet {
-            head: true,
-            members,
-            change: Some(Box::new(writes)),
-            ..WriteSet::default()
-        },
-        outbox,
-    }
-}
-
-/// If a group that is not managed has no owner left, promotes the first of the [`successors`] to
-/// owner. Only members with at least the `eligible` role are considered.
-pub(super) fn promote_successor(conversation: &mut Conversation, eligible: Role) -> Option<UserId> {
-    let members = &mut conversation.members;
-    if conversation.head.is_managed() || members.values().any(|member| member.role == Role::Owner) {
-        return None;
-    }
-    let candidates = members.iter().filter(|(_, member)| member.role >= eligible);
-    let user = successors(candidates).into_iter().next()?.clone();
-    members.get_mut(&user)?.role = Role::Owner;
-    Some(user)
-}
-
-/// Returns the candidates to succeed the last owner, in order of precedence: the highest role
-/// first, then the earliest to join, then the lowest id.
-pub fn successors<'a>(
-    candidates: impl Iterator<Item = (&'a UserId, &'a Member)>,
-) -> Vec<&'a UserId> {
-    let ranks = candidates.map(|(user, member)| (Reverse(member.role), member.joined_change, user));
-    ranks.collect::<BTreeSet<_>>().into_iter().map(|(_, _, user)| user).collect()
-}
-
 /// Returns the operations that add a group to the conversation lists of `users`. `by` is the user
 /// who adds them, or `None` if they asked to join or the application added them.
 fn add_to_list_ops(
@@ -482,7 +435,7 @@ fn add_to_list_ops(
         user: user.clone(),
         conversation,
         to: ListTarget::Group(group.clone()),
-        adder: by.filter(|by| *by != user).map(|by| crate::Adder::new(by, is_channel)),
+        adder: by.filter(|by| *by != user).map(|by| Adder::new(by, is_channel)),
     };
     users.iter().map(add).collect()
 }

@@ -1,19 +1,20 @@
 //! Pinned messages, which all members of a conversation share.
 //!
-//! A pin is only a seq in [`ConversationHead::pins`](super::ConversationHead::pins), and never a copy of
+//! A pin is only a seq in [`ConversationHead::pins`](crate::ConversationHead::pins), and never a copy of
 //! the message. Readers apply the usual rules to that seq, so a pin cannot show a message to someone who
 //! may not see it. Deleting or expiring the message removes the pin in the same command.
 
-use super::changes::{append_change, change_info};
-use super::{Conversation, outcome_only, refused};
-use crate::chain::Digest;
+use super::change_log::{append_change, change_info};
+use super::result::{outcome_only, refused};
 use crate::change::{ChangeDedupRecord, ChangeKind, ChangeWriteSet, MessageOp};
+use crate::digest::Digest;
 use crate::event::{ApplyResult, Event, WriteSet};
 use crate::id::UserId;
 use crate::limits::PINS_MAX;
 use crate::number::{Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::ConversationId;
+use crate::state::Conversation;
 
 /// Pins or unpins message `seq`. The caller has checked that `by` may do so. If the message is
 /// already pinned or unpinned as requested, the outcome is a duplicate.

@@ -8,11 +8,12 @@
 //!
 //! Neither command moves a cursor or adds to the change log, so other members notice nothing.
 
-use super::{Conversation, Member, head_info, outcome_only, refused};
-use crate::event::{ApplyResult, PrivateChange};
+use super::result::{head_info, outcome_only, refused};
+use crate::event::ApplyResult;
 use crate::id::UserId;
 use crate::number::Seq;
 use crate::outcome::{Outcome, Refusal};
+use crate::state::{Conversation, Member, PrivateChange};
 
 /// Hides the messages up to `up_to` from `user`, and removes their unread mark. Messages that are
 /// already hidden stay hidden, even if `up_to` is lower than before.

@@ -15,12 +15,8 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use super::changes::{self, append_change};
-use super::{
-    Conversation, ConversationHead, ConversationKind, Permission, head_info, outcome_only, refused,
-};
+use super::change_log::{append_change, change_info};
+use super::result::{head_info, outcome_only, refused};
 use crate::change::{ChangeKind, ChangeWriteSet};
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, ExpiryWriteSet, WriteSet};
@@ -28,46 +24,13 @@ use crate::id::UserId;
 use crate::limits::{EXPIRE_MAX, RETENTION_SECONDS_MAX};
 use crate::number::{Seq, Timestamp};
 use crate::outcome::{Outcome, Refusal};
+use crate::permission::Permission;
 use crate::slot::ConversationId;
-
-/// A retention period in seconds; at least 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Retention(pub u64);
-
-impl Retention {
-    /// Returns whether a message sent at `sent_at` has expired by `now`.
-    pub fn has_expired(self, sent_at: Timestamp, now: Timestamp) -> bool {
-        self.expires_at(sent_at) <= now
-    }
-
-    /// Returns when a message sent at `sent_at` expires.
-    pub fn expires_at(self, sent_at: Timestamp) -> Timestamp {
-        Timestamp(sent_at.0.saturating_add(self.0.saturating_mul(1000)))
-    }
-}
+use crate::state::{Conversation, ConversationHead, ConversationKind, Retention, RetentionSpan};
 
 /// Maximum number of retention spans in a conversation. The spans are stored in the conversation's
 /// head, which the limit keeps small.
 const SPANS_MAX: usize = 64;
-
-/// A range of consecutive messages that were sent under the same retention period and have not
-/// expired yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RetentionSpan {
-    /// The span starts after this seq, which advances as the span's messages are deleted.
-    pub after: Seq,
-    /// The last seq of the span (inclusive). `None` while the span's retention period still applies
-    /// to new messages.
-    pub up_to: Option<Seq>,
-    /// The period.
-    pub retention: Retention,
-}
-
-impl RetentionSpan {
-    fn is_finished(&self) -> bool {
-        self.up_to == Some(self.after)
-    }
-}
 
 impl ConversationHead {
     /// Returns the period after which [`Command::Expire`](crate::Command::Expire) erases a message.
@@ -156,7 +119,7 @@ pub(super) fn set(
         erased_edits: Vec::new(),
     };
     ApplyResult {
-        outcome: Outcome::Accepted(changes::change_info(&change)),
+        outcome: Outcome::Accepted(change_info(&change)),
         event: Some(Event::Changed(change)),
         writes: WriteSet {
             head: true,

@@ -28,18 +28,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::blocks::check_not_blocked;
-use super::{
-    Conversation, ConversationHead, ConversationKind, Member, Permissions, Role, SenderState,
-    encryption, outcome_only, refused,
-};
+use super::encryption;
+use super::result::{outcome_only, refused};
 use crate::command::{PrefetchedRows, SendDedupRecord, SendMessage};
-use crate::event::{ApplyResult, Event, ListTarget, OutboxOp, WriteSet};
+use crate::event::{ApplyResult, Event, OutboxOp, WriteSet};
 use crate::fingerprint::Fingerprint;
-use crate::id::UserId;
+use crate::id::{DeviceId, UserId};
 use crate::message::{Body, Message};
 use crate::number::{OrderNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
+use crate::permission::Permissions;
 use crate::slot::ConversationId;
+use crate::state::{
+    Adder, Conversation, ConversationHead, ConversationKind, ListTarget, Member, Role, SenderState,
+};
 
 pub(super) fn send(
     state: &mut Option<Conversation>,
@@ -222,8 +224,8 @@ fn send_first_direct(
     for (user, member) in &mut conversation.members {
         member.passive = *user != command.sender;
     }
-    let is_backend = command.device == crate::DeviceId::backend(&command.sender);
-    let adder = (!is_backend).then(|| crate::Adder::new(&command.sender, false));
+    let is_backend = command.device == DeviceId::backend(&command.sender);
+    let adder = (!is_backend).then(|| Adder::new(&command.sender, false));
     let outbox = add_to_list_ops(id, &command.sender, receiver, adder);
     let mut applied = accept(conversation, id, at, command, order);
     applied.writes.members = conversation.members.keys().cloned().collect();
@@ -260,7 +262,7 @@ pub(super) fn add_to_list_ops(
     conversation: ConversationId,
     one: &UserId,
     other: &UserId,
-    adder: Option<crate::Adder>,
+    adder: Option<Adder>,
 ) -> Vec<OutboxOp> {
     let add = |user: &UserId, peer: &UserId, adder| OutboxOp::AddToList {
         user: user.clone(),

@@ -8,55 +8,11 @@
 //! a message's status must ignore the ranges of its own sender. Other members see a range only once
 //! the member's public read position has passed it.
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
-
-use super::confirm::ReadMode;
-use super::{Conversation, Member};
+use crate::command::ReadMode;
 use crate::id::UserId;
 use crate::number::Seq;
+use crate::state::Conversation;
 use crate::unreadable::UnreadableRanges;
-
-/// The messages that one user has confirmed as unreadable.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UserUnreadable {
-    /// The unreadable messages up to the user's public read position.
-    pub public: UnreadableRanges,
-    /// The unreadable messages after the public read position. They come from hidden reads, which
-    /// send no read receipt.
-    ///
-    /// These ranges are stored apart from `public`, so that they are never merged with a public
-    /// range and thereby revealed to other members.
-    pub hidden: UnreadableRanges,
-}
-
-/// The messages that one member could not decrypt, as far as the other members may know about them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberUnreadable {
-    /// See [`Member::joined_at`]. This member does not affect the status of the messages up to this
-    /// seq.
-    pub joined_at: Seq,
-    /// The member's unreadable messages up to their public read position; see
-    /// [`UserUnreadable::public`]. Never empty.
-    pub ranges: UnreadableRanges,
-}
-
-/// The current members who have unreadable messages.
-pub type UnreadableByMember = BTreeMap<UserId, MemberUnreadable>;
-
-/// Returns the public unreadable ranges of the current `members`. `users` has the ranges by user,
-/// and entries of users who are not members are left out.
-pub(super) fn by_member(
-    users: &BTreeMap<UserId, UnreadableRanges>,
-    members: &BTreeMap<UserId, Member>,
-) -> UnreadableByMember {
-    let entry = |(user, ranges): (&UserId, &UnreadableRanges)| {
-        let joined_at = members.get(user)?.joined_at;
-        Some((user.clone(), MemberUnreadable { joined_at, ranges: ranges.clone() }))
-    };
-    users.iter().filter_map(entry).collect()
-}
 
 /// Records the messages that `user` could not decrypt. Returns whether the user's stored ranges
 /// changed.

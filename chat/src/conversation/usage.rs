@@ -2,76 +2,23 @@
 //! 0065).
 //!
 //! The count is exact. It is reported to the user's shard through the outbox, but only once it has
-//! changed by at least [`USAGE_STEP_BYTES_MIN`], so most messages cause no report.
+//! changed by at least [`USAGE_STEP_BYTES_MIN`](crate::limits::USAGE_STEP_BYTES_MIN), so most messages cause no report.
 //!
-//! A send saves the count in the sending device's [`SenderState`](super::SenderState). It rewrites
+//! A send saves the count in the sending device's [`SenderState`](crate::SenderState). It rewrites
 //! that row anyway, so the count costs no extra write. Every other command saves the count in the
 //! user's usage row. The count can therefore have several stored copies, and the newest is used
 //! when the conversation is loaded.
 
-use serde::{Deserialize, Serialize};
-
-use super::Conversation;
 use crate::change::{ChangeKind, ChangeWriteSet, MessageWithPatch};
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, OutboxOp};
 use crate::id::UserId;
-use crate::limits::{
-    GROUP_OVERHEAD_BYTES, ROW_OVERHEAD_BYTES, USAGE_STEP_BYTES_MAX, USAGE_STEP_BYTES_MIN,
-};
+use crate::limits::{GROUP_OVERHEAD_BYTES, ROW_OVERHEAD_BYTES};
 use crate::message::Body;
 use crate::number::Timestamp;
 use crate::slot::ConversationId;
-
-/// The bytes that one user stores in one conversation, at one time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UsageReport {
-    /// The bytes charged to the user.
-    pub bytes: u64,
-    /// When `bytes` last changed. This time serves as the version of the report, and increases
-    /// strictly.
-    ///
-    /// A counter would not work as a version: it could repeat a value after a restore from a backup
-    /// has rolled the conversation back.
-    pub changed_at: Timestamp,
-}
-
-/// One user's storage usage in a conversation, and how much of it has been reported to the user's
-/// shard.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Usage {
-    /// The current byte count.
-    pub current: UsageReport,
-    /// The bytes in the last report to the user's shard.
-    pub reported: u64,
-}
-
-impl Usage {
-    /// Returns whether the count has changed enough since the last report to be reported again.
-    ///
-    /// The threshold for an increase is a sixteenth of the reported bytes, clamped to a lower and
-    /// an upper bound. The threshold for a decrease is always the lower bound, so that a user who
-    /// deletes content can soon write again.
-    fn is_report_due(&self) -> bool {
-        match self.current.bytes.checked_sub(self.reported) {
-            Some(up) => {
-                up >= (self.reported / 16).clamp(USAGE_STEP_BYTES_MIN, USAGE_STEP_BYTES_MAX)
-            }
-            None => self.reported - self.current.bytes >= USAGE_STEP_BYTES_MIN,
-        }
-    }
-}
-
-impl Conversation {
-    /// Loads a stored copy of a user's usage, from a usage row or a sender state. If several copies
-    /// are loaded, the newest is kept.
-    pub fn load_usage(&mut self, user: &UserId, stored: Usage) {
-        let newest = self.usage.get(user).map_or(Timestamp(0), |usage| usage.current.changed_at);
-        if stored.current.changed_at > newest {
-            self.usage.insert(user.clone(), stored);
-        }
-    }
-}
+use crate::state::{Conversation, Role};
+use crate::usage::UsageReport;
 
 /// Charges users for the bytes that an applied command stored, refunds the bytes that it erased,
 /// and adds the resulting rows and reports to `applied`.
@@ -125,7 +72,7 @@ pub(super) fn update_usage(
     // it.
     if matches!(event, Some(Event::GroupCreated))
         && let Some((owner, _)) =
-            conversation.members.iter().find(|(_, member)| member.role == super::Role::Owner)
+            conversation.members.iter().find(|(_, member)| member.role == Role::Owner)
     {
         let custom = writes.group_custom.as_ref().map_or(0, |custom| custom.as_str().len());
         let rows = conversation.members.len() as u64 * ROW_OVERHEAD_BYTES;

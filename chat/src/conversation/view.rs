@@ -11,10 +11,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::progress::{LowestTwo, ReceiptWatermarks, UserProgress};
-use super::{ChannelMember, Conversation, ConversationHead, Member, UnreadableByMember};
 use crate::id::UserId;
 use crate::number::Seq;
+use crate::state::{
+    ChannelMember, Conversation, ConversationHead, LowestTwo, Member, ReceiptWatermarks,
+    UnreadableByMember, UserProgress,
+};
 
 /// The largest conversation, in members, that stores no `ReceiptSummary`. Such a conversation has
 /// few enough rows to scan, and a confirmation in it writes only the device's cursor.

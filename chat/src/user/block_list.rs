@@ -1,10 +1,12 @@
 //! A user's block list.
 
-use super::{User, UserApplyResult, UserWriteSet, accepted, no_op, refused};
+use super::result::{accepted, no_op, refused};
+use crate::event::{UserApplyResult, UserWriteSet};
 use crate::id::UserId;
 use crate::limits::BLOCKS_MAX;
 use crate::number::Timestamp;
 use crate::outcome::Refusal;
+use crate::state::{BlockListEntry, User};
 
 /// Maximum number of entries in a block list.
 ///
@@ -12,17 +14,6 @@ use crate::outcome::Refusal;
 /// limit is higher, because concurrent blocks can all pass that check, and because a block that was
 /// lifted keeps its entry.
 const ENTRIES_MAX: usize = 2 * BLOCKS_MAX;
-
-/// An entry of a user's block list. It is only a copy of the blocker's flag in the
-/// [`Blocks`](crate::Blocks) row, which is stored with the two users' direct conversation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BlockListEntry {
-    /// `false` if the block was lifted. The entry is kept in that case, so that a delayed, older
-    /// update cannot mark the user as blocked again.
-    pub blocked: bool,
-    /// The entry's version. Of two updates to an entry, the one with the later time wins.
-    pub changed_at: Timestamp,
-}
 
 pub(super) fn list_block(
     user: &mut User,

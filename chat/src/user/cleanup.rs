@@ -1,40 +1,17 @@
 //! Deletes an account, and tracks the cleanup that must still be done in other shards after an
 //! account is deleted or a session ends (decision 0064).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
-use super::{
-    AccountState, User, UserApplyResult, UserCommand, UserEvent, UserWriteSet, accepted,
-    conversation_list, no_op, push, refused,
-};
+use super::result::{accepted, no_op, refused};
+use super::{conversation_list, push};
+use crate::command::UserCommand;
+use crate::event::{UserApplyResult, UserEvent, UserWriteSet};
 use crate::id::DeviceId;
 use crate::limits::ENDED_DEVICES_MAX;
 use crate::number::Timestamp;
 use crate::outcome::Refusal;
-
-/// The work that remains to be done in a user's conversations and uploads.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cleanup {
-    /// The devices whose sessions have ended, but which may still have rows in the user's
-    /// conversations. Each maps to the time at which its session ended.
-    pub ended: BTreeMap<DeviceId, Timestamp>,
-    /// The number of times that a cleanup pass has been requested. A pass is requested when the
-    /// user is deleted or a key backup is discarded.
-    pub requested: u64,
-    /// The value that `requested` had when the last completed pass started.
-    pub finished: u64,
-    /// Whether the deleted user's messages, reactions and sent files are erased too.
-    pub erase: bool,
-}
-
-impl Cleanup {
-    /// Returns whether any work remains.
-    pub fn is_pending(&self) -> bool {
-        self.finished < self.requested || !self.ended.is_empty()
-    }
-}
+use crate::state::{AccountState, NotificationLevel, UndatedTokens, UnsolicitedCount, User};
 
 /// Adds every device that a command removed to the cleanup's list of ended devices. The devices are
 /// found in `writes`, so this works for every command that can end a session.
@@ -71,12 +48,12 @@ pub(super) fn delete(user: &mut User, at: Timestamp, erase: bool) -> UserApplyRe
     user.custom = None;
     user.issuer_name = None;
     user.evicted_devices.clear();
-    user.undated_tokens = super::UndatedTokens::default();
+    user.undated_tokens = UndatedTokens::default();
     user.known_addresses.clear();
     user.device_last_seen.clear();
     user.last_seen = Timestamp(0);
     user.list.confirms_changes.clear();
-    user.list.unsolicited = super::UnsolicitedCount::default();
+    user.list.unsolicited = UnsolicitedCount::default();
     user.list.frequent_adders.clear();
     user.hide_read = false;
     user.hide_presence = false;
@@ -112,7 +89,7 @@ pub(super) fn apply_to_deleted(
         }
         UserCommand::SetNotifications {
             conversation,
-            level: level @ crate::NotificationLevel::All,
+            level: level @ NotificationLevel::All,
             last_seq,
         } => {
             return conversation_list::set_notifications(

@@ -3,49 +3,14 @@
 //! A change comes from the user, from the application's backend, or from the `name` claim in a
 //! token of an issuer (an external identity provider).
 
-use serde::{Deserialize, Serialize};
-
-use super::{AccountOrigin, User, UserApplyResult, UserEvent, UserWriteSet};
-use super::{accepted, no_op, refused};
-use crate::chain::Digest;
-use crate::custom::CustomData;
+use super::account;
+use super::result::{accepted, no_op, refused};
+use crate::command::AccountUpdate;
+use crate::digest::avatar_digest;
+use crate::event::{UserApplyResult, UserEvent, UserWriteSet};
 use crate::number::{OrderNumber, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
-use crate::sha256::Sha256;
-
-/// The fields of an account to set. A field that is `None` keeps its value.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AccountUpdate {
-    /// The display name; empty to clear it.
-    pub display_name: Option<String>,
-    /// The custom data; `Some(None)` to clear it.
-    pub custom: Option<Option<CustomData>>,
-    /// The password hash; empty to remove the password. Sessions stay open.
-    pub password_hash: Option<String>,
-}
-
-/// The `name` claim of an issuer's token.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IssuerName {
-    /// The normalised name; not empty.
-    pub name: String,
-    /// When the token was issued. If several tokens with different names are in use at the same
-    /// time, this decides which name is the newest.
-    pub issued_at: Timestamp,
-}
-
-impl IssuerName {
-    /// Returns whether applying this claim would change the account. `display_name` is the
-    /// account's display name, and `applied` is the last claim that was applied to it.
-    ///
-    /// A claim sets the display name if the account has none, or if the claim replaces an older
-    /// claim with a different name. If the account already has a display name but no claim has been
-    /// applied yet, the claim is recorded without changing the name.
-    pub fn is_news(&self, display_name: &str, applied: Option<&Self>) -> bool {
-        display_name.is_empty()
-            || applied.is_none_or(|old| old.name != self.name && old.issued_at <= self.issued_at)
-    }
-}
+use crate::state::{AccountOrigin, IssuerName, User};
 
 pub(super) fn set_issuer_name(
     user: &mut User,
@@ -75,7 +40,7 @@ pub(super) fn create(
     name_taken: bool,
 ) -> UserApplyResult {
     // Create the account with an empty password hash, which no password matches.
-    let mut created = super::create(state, at, "", &AccountOrigin::Backend, name_taken);
+    let mut created = account::create(state, at, "", &AccountOrigin::Backend, name_taken);
     if let Some(user) = state {
         update(user, at, fields);
         created.outcome =
@@ -105,11 +70,6 @@ pub(super) fn update(user: &mut User, at: Timestamp, fields: &AccountUpdate) -> 
         is_profile_changed | assign(&mut user.password_hash, fields.password_hash.as_ref());
     let event = is_profile_changed.then_some(UserEvent::ProfileChanged);
     accepted(at, event, UserWriteSet { account, ..UserWriteSet::default() })
-}
-
-/// Returns the SHA-256 digest that identifies an avatar.
-pub fn avatar_digest(image: &[u8]) -> Digest {
-    Digest(Sha256::digest(image))
 }
 
 pub(super) fn set_avatar(user: &mut User, at: Timestamp, image: &[u8]) -> UserApplyResult {

@@ -11,9 +11,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{
-    User, UserApplyResult, UserEvent, UserWriteSet, accepted, no_op, outcome_only, refused,
-};
+use super::result::{accepted, no_op, outcome_only, refused};
+use crate::event::{PushWriteSet, UserApplyResult, UserEvent, UserWriteSet};
 use crate::id::DeviceId;
 use crate::limits::{
     DEAD_LETTERS_MAX, NOTIFICATIONS_OUTSTANDING_MAX, NOTIFICATIONS_RETAINED, REGISTRATIONS_MAX,
@@ -24,19 +23,7 @@ use crate::push::{
     DeadLetter, PushCommand, PushDisplay, PushId, PushNotification, PushRegistration,
 };
 use crate::slot::ConversationId;
-
-/// The push rows that a command changed. The row of an item that no longer exists must be deleted.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PushWriteSet {
-    /// The changed registrations.
-    pub registrations: BTreeSet<PushId>,
-    /// The changed notifications, by registration and number.
-    pub notifications: BTreeSet<(PushId, u64)>,
-    /// The changed last-notified seqs, by registration and conversation.
-    pub notified_seqs: BTreeSet<(PushId, ConversationId)>,
-    /// The changed dead letters, by registration and number.
-    pub dead_letters: BTreeSet<(PushId, u64)>,
-}
+use crate::state::User;
 
 pub(super) fn apply_push(
     user: &mut User,

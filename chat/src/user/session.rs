@@ -3,13 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use super::{AccountState, AddressDigest, Device, User, UserApplyResult, UserEvent, UserWriteSet};
-use super::{accepted, device_changed, no_op, outcome_only, push, refused};
-use crate::chain::Digest;
+use super::push;
+use super::result::{accepted, no_op, outcome_only, refused};
+use crate::digest::Digest;
+use crate::event::{UserApplyResult, UserEvent, UserWriteSet};
 use crate::id::DeviceId;
 use crate::limits::{DEVICES_MAX, KNOWN_ADDRESSES_MAX, LAST_SEEN_AGE_MAX_MS};
 use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
+use crate::state::{AccountState, AddressDigest, Device, User};
 
 /// The placeholder digest of a session that has no refresh token.
 pub(super) const NO_REFRESH_TOKEN: Digest = Digest([0; 32]);
@@ -189,4 +191,8 @@ pub(super) fn set_key_package(
     }
     device.key_package = package.to_owned();
     accepted(at, None, device_changed(id))
+}
+
+fn device_changed(device: DeviceId) -> UserWriteSet {
+    UserWriteSet { devices: BTreeSet::from([device]), ..UserWriteSet::default() }
 }

@@ -21,54 +21,24 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::unreadable::{self, UnreadableByMember};
-use super::{ConversationHead, Cursor, Member, MemberHistory};
+use super::cursor::{Cursor, MemberHistory, UserProgress};
+use super::head::ConversationHead;
+use super::member::Member;
 use crate::id::{DeviceId, UserId};
 use crate::number::Seq;
 use crate::unreadable::UnreadableRanges;
-
-/// A user's furthest positions over all their devices.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UserProgress {
-    /// Some device has received all messages up to this seq.
-    pub delivered: Seq,
-    /// Like `delivered`, but does not count messages that devices confirmed only while in the
-    /// background.
-    pub foreground: Seq,
-    /// The user has read all messages up to this seq on some device.
-    pub read: Seq,
-    /// The read position that other members see.
-    pub public_read: Seq,
-}
-
-impl UserProgress {
-    /// Returns this progress with each position that is below `seq` raised to `seq`.
-    #[must_use]
-    pub fn at_least(self, seq: Seq) -> Self {
-        let [delivered, foreground, read, public_read] =
-            [self.delivered, self.foreground, self.read, self.public_read].map(|own| own.max(seq));
-        Self { delivered, foreground, read, public_read }
-    }
-
-    pub(super) fn include(&mut self, cursor: &Cursor) {
-        self.delivered = self.delivered.max(cursor.delivered);
-        self.foreground = self.foreground.max(cursor.foreground);
-        self.read = self.read.max(cursor.read);
-        self.public_read = self.public_read.max(cursor.public_read);
-    }
-}
 
 /// The lowest delivered and read positions among the members. They can also be queried with any one
 /// member excluded. This struct is small enough to be included in events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceiptWatermarks {
-    pub(super) delivered: LowestTwo,
-    pub(super) read: LowestTwo,
-    pub(super) last_seq: Seq,
+    pub(crate) delivered: LowestTwo,
+    pub(crate) read: LowestTwo,
+    pub(crate) last_seq: Seq,
     /// The last imported seq. Imported messages count as delivered and read, so no watermark is
     /// lower than this.
-    pub(super) imported: Seq,
-    pub(super) unreadable: Arc<UnreadableByMember>,
+    pub(crate) imported: Seq,
+    pub(crate) unreadable: Arc<UnreadableByMember>,
 }
 
 impl ReceiptWatermarks {
@@ -107,7 +77,7 @@ impl ReceiptWatermarks {
 
     /// Returns whether the member `user` has reported that they could not decrypt message `seq`.
     /// Only reports that other members can see are considered, and not those from hidden reads.
-    pub(super) fn is_unreadable_for(&self, seq: Seq, user: &UserId) -> bool {
+    pub(crate) fn is_unreadable_for(&self, seq: Seq, user: &UserId) -> bool {
         self.unreadable.get(user).is_some_and(|member| member.ranges.contains(seq))
     }
 
@@ -211,7 +181,7 @@ impl LowestTwo {
 /// How far each user has received and read the conversation. This is derived from the members and
 /// their devices' cursors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     /// The progress of every user who has or had a cursor, including former members.
     users: BTreeMap<UserId, UserProgress>,
     delivered: LowestTwo,
@@ -226,7 +196,7 @@ pub(super) struct Progress {
 
 impl Progress {
     /// Computes the progress from scratch. The incremental updates must give the same result.
-    pub(super) fn compute(
+    pub(crate) fn compute(
         members: &BTreeMap<UserId, Member>,
         cursors: &BTreeMap<DeviceId, Cursor>,
         member_histories: &BTreeMap<UserId, MemberHistory>,
@@ -245,15 +215,15 @@ impl Progress {
         progress
     }
 
-    pub(super) fn users(&self) -> &BTreeMap<UserId, UserProgress> {
+    pub(crate) fn users(&self) -> &BTreeMap<UserId, UserProgress> {
         &self.users
     }
 
-    pub(super) fn user_progress(&self, user: &UserId) -> UserProgress {
+    pub(crate) fn user_progress(&self, user: &UserId) -> UserProgress {
         self.users.get(user).copied().unwrap_or_default()
     }
 
-    pub(super) fn watermarks(&self, head: &ConversationHead) -> ReceiptWatermarks {
+    pub(crate) fn watermarks(&self, head: &ConversationHead) -> ReceiptWatermarks {
         ReceiptWatermarks {
             delivered: self.delivered.clone(),
             read: self.read.clone(),
@@ -264,23 +234,23 @@ impl Progress {
     }
 
     /// Recomputes the watermarks after a member joined or left.
-    pub(super) fn members_changed(&mut self, members: &BTreeMap<UserId, Member>) {
+    pub(crate) fn members_changed(&mut self, members: &BTreeMap<UserId, Member>) {
         self.recompute_watermarks(members);
     }
 
     /// Replaces a user's public unreadable ranges. The new ranges must not be empty.
-    pub(super) fn unreadable_changed(
+    pub(crate) fn unreadable_changed(
         &mut self,
         members: &BTreeMap<UserId, Member>,
         user: &UserId,
         ranges: UnreadableRanges,
     ) {
         self.unreadable_by_user.insert(user.clone(), ranges);
-        self.unreadable = Arc::new(unreadable::by_member(&self.unreadable_by_user, members));
+        self.unreadable = Arc::new(by_member(&self.unreadable_by_user, members));
     }
 
     /// Updates the progress after a cursor advanced. Returns the user's progress before and after.
-    pub(super) fn cursor_moved(
+    pub(crate) fn cursor_moved(
         &mut self,
         members: &BTreeMap<UserId, Member>,
         cursor: &Cursor,
@@ -301,7 +271,7 @@ impl Progress {
     }
 
     fn recompute_watermarks(&mut self, members: &BTreeMap<UserId, Member>) {
-        self.unreadable = Arc::new(unreadable::by_member(&self.unreadable_by_user, members));
+        self.unreadable = Arc::new(by_member(&self.unreadable_by_user, members));
         self.delivered = LowestTwo::from_members(
             members,
             effective_position(&self.users, |progress| progress.delivered),
@@ -321,6 +291,33 @@ fn effective_position(
     position: fn(&UserProgress) -> Seq,
 ) -> impl Fn(&UserId, &Member) -> Seq {
     move |user, member| users.get(user).map_or(Seq(0), position).max(member.joined_at)
+}
+
+/// The messages that one member could not decrypt, as far as the other members may know about them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberUnreadable {
+    /// See [`Member::joined_at`]. This member does not affect the status of the messages up to this
+    /// seq.
+    pub joined_at: Seq,
+    /// The member's unreadable messages up to their public read position; see
+    /// [`UserUnreadable::public`](crate::UserUnreadable::public). Never empty.
+    pub ranges: UnreadableRanges,
+}
+
+/// The current members who have unreadable messages.
+pub type UnreadableByMember = BTreeMap<UserId, MemberUnreadable>;
+
+/// Returns the public unreadable ranges of the current `members`. `users` has the ranges by user,
+/// and entries of users who are not members are left out.
+pub(crate) fn by_member(
+    users: &BTreeMap<UserId, UnreadableRanges>,
+    members: &BTreeMap<UserId, Member>,
+) -> UnreadableByMember {
+    let entry = |(user, ranges): (&UserId, &UnreadableRanges)| {
+        let joined_at = members.get(user)?.joined_at;
+        Some((user.clone(), MemberUnreadable { joined_at, ranges: ranges.clone() }))
+    };
+    users.iter().filter_map(entry).collect()
 }
 
 #[cfg(test)]
