@@ -15,6 +15,7 @@ mod invariants;
 mod membership;
 mod permissions;
 mod pins;
+mod planted_bugs;
 mod private;
 mod result;
 mod retention;
@@ -53,6 +54,29 @@ pub fn apply(
     command: Command,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
+    let apply = |state: &mut _, command| apply_rule(state, id, at, command, prefetched, dispatch);
+    planted::bug!(TimeNotClamped => return planted_bugs::unclamp_time(state, at, command, apply));
+    planted::bug!(ChainNotExtended => return planted_bugs::copy_chain(state, command, apply));
+    planted::bug!(StaleEpochAccepted => return planted_bugs::ignore_epoch(state, command, apply));
+    apply(state, command)
+}
+
+/// Lets `rule` decide a command, and does what all commands need before and after: checks the
+/// sizes, loads a channel's rows, counts the stored bytes and asserts the invariants.
+pub(crate) fn apply_rule(
+    state: &mut Option<Conversation>,
+    id: ConversationId,
+    at: Timestamp,
+    command: Command,
+    prefetched: &PrefetchedRows,
+    rule: impl FnOnce(
+        &mut Option<Conversation>,
+        ConversationId,
+        Timestamp,
+        Command,
+        &PrefetchedRows,
+    ) -> ApplyResult,
+) -> ApplyResult {
     if let Err(refusal) = command.check_size() {
         return refused(refusal);
     }
@@ -69,7 +93,7 @@ pub fn apply(
         channel::load_members(conversation, prefetched);
         authors = LoadedAuthors::load(conversation, &command, prefetched);
     }
-    let mut applied = dispatch(state, id, at, command, prefetched);
+    let mut applied = rule(state, id, at, command, prefetched);
     if let Some(conversation) = state {
         usage::update_usage(conversation, id, at, payer.as_ref(), prefetched, &mut applied);
         if conversation.head.is_channel() {

@@ -131,8 +131,9 @@ pub(crate) async fn monitor(
         let own = measure(&node);
         let is_fine = own.unreachable_nodes == 0 && own.unserved_groups == 0;
         let peers = if is_fine { Vec::new() } else { ask_peers(&node).await };
-        let reaches_fewer = peers.iter().any(|peer| peer.unreachable_nodes < own.unreachable_nodes)
-            && !planted::bug(planted::Bug::LeaderStaysBehindCut);
+        let mut reaches_fewer =
+            peers.iter().any(|peer| peer.unreachable_nodes < own.unreachable_nodes);
+        planted::bug!(LeaderStaysBehindCut => reaches_fewer = false);
         set_partitioned(&node, partitioned.check(reaches_fewer, PARTITIONED_AFTER));
         let is_excused =
             !peers.is_empty() && !reaches_fewer || started_at.elapsed() >= MISSING_PEER_WAIT;
@@ -200,7 +201,8 @@ async fn ask_peers(node: &NodeHandle) -> Vec<Impairments> {
 }
 
 fn find_obstacle(node: &NodeHandle, own: Impairments, peers: &[Impairments]) -> Option<Obstacle> {
-    if own.unserved_groups == 0 || planted::bug(planted::Bug::StalledNodeKeepsClients) {
+    planted::bug!(StalledNodeKeepsClients => return None);
+    if own.unserved_groups == 0 {
         return None;
     }
     // This node counts as cut off from the cluster if it cannot reach a majority of the metadata

@@ -14,7 +14,7 @@
 //! A channel has no cursors, only a read marker for each member.
 
 use super::result::{outcome_only, refused};
-use super::{channel, unreadable};
+use super::{channel, planted_bugs, unreadable};
 use crate::command::{PrefetchedRows, ReadMode};
 use crate::event::{ApplyResult, Event, WriteSet};
 use crate::id::{DeviceId, UserId};
@@ -102,19 +102,21 @@ pub(super) fn confirm(
     let Some(before) = device_cursor(conversation, user, device) else {
         return refused(Refusal::NoSuchDevice);
     };
-    let overwritten = planted::bug(planted::Bug::CursorOverwritten);
-    let delivered = if overwritten { seq } else { before.delivered.max(seq) };
-    let advance = |position: Seq, applies: bool| {
-        if applies { position.max(seq) } else { position }.min(delivered)
-    };
-    let after = Cursor {
+    let advance = |position: Seq, applies: bool| if applies { position.max(seq) } else { position };
+    let mut after = Cursor {
         user: user.clone(),
-        delivered,
+        delivered: before.delivered.max(seq),
         foreground: advance(before.foreground, read != ReadMode::Background),
         read: advance(before.read, read.is_read()),
         public_read: advance(before.public_read, read == ReadMode::Public),
         changes: before.changes,
     };
+    assert!(after.public_read <= after.read && after.read <= after.delivered);
+    assert!(after.delivered <= conversation.head.last_seq);
+    let monotonic = before.read <= after.read && before.delivered <= after.delivered;
+    let monotonic = monotonic && before.public_read <= after.public_read;
+    assert!(monotonic, "a cursor only moves forward");
+    planted::bug!(CursorOverwritten => planted_bugs::overwrite_cursor(&mut after, seq));
     let outcome = Outcome::Accepted(CommitInfo {
         seq,
         at: conversation.head.last_at,
@@ -125,11 +127,6 @@ pub(super) fn confirm(
     if after == before {
         return outcome_only(outcome);
     }
-    assert!(after.public_read <= after.read && after.read <= after.delivered);
-    assert!(after.delivered <= conversation.head.last_seq);
-    let monotonic = before.read <= after.read && before.delivered <= after.delivered;
-    let monotonic = monotonic && before.public_read <= after.public_read;
-    assert!(monotonic || overwritten, "a cursor only moves forward");
     let has_new_ranges = unreadable::record(conversation, user, seq, read, ranges);
     let member_history = has_new_ranges.then(|| user.clone());
     conversation.cursors.insert(device, after.clone());

@@ -91,14 +91,14 @@ fn check_handshake(
         Some(encryption) => (encryption.epoch, encryption.removal),
         None => (Epoch(0), last_possible_removal(head)),
     };
-    if epoch != current && !planted::bug(planted::Bug::StaleEpochAccepted) {
+    if epoch != current {
         return Err(Refusal::StaleEpoch { epoch: current });
     }
     if head.encryption.is_none() {
         check_first_handshake(conversation, sender)?;
     }
-    let knows_removal = (removal..=head.last_change).contains(&handshake.change);
-    if knows_removal || planted::bug(planted::Bug::StaleMembersAccepted) {
+    planted::bug!(StaleMembersAccepted => return Ok(()));
+    if (removal..=head.last_change).contains(&handshake.change) {
         Ok(())
     } else {
         Err(Refusal::StaleMembers { change: head.last_change })
@@ -146,10 +146,9 @@ pub(super) fn advance_epoch(head: &mut ConversationHead) {
 pub(super) fn require_rekey(head: &mut ConversationHead) {
     let removal = head.last_change;
     if let Some(encryption) = &mut head.encryption {
-        if !planted::bug(planted::Bug::PreRemovalKeysAccepted) {
-            encryption.oldest = encryption.epoch.next();
-        }
         encryption.removal = removal;
+        planted::bug!(PreRemovalKeysAccepted => return);
+        encryption.oldest = encryption.epoch.next();
     }
 }
 
@@ -168,11 +167,7 @@ pub(super) fn assert_transition(
     assert!(before.is_none() || after.is_some(), "encryption is never turned off");
     match (payload, before) {
         (Some(payload), _) if is_handshake => {
-            let is_current = payload.epoch == epoch(before);
-            assert!(
-                is_current || planted::bug(planted::Bug::StaleEpochAccepted),
-                "a handshake is from the current epoch"
-            );
+            assert_eq!(payload.epoch, epoch(before), "a handshake is from the current epoch");
         }
         (Some(payload), Some(before)) => {
             assert!(before.oldest <= payload.epoch && payload.epoch <= before.epoch);

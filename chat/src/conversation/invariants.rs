@@ -72,7 +72,7 @@ pub(super) fn assert_transition(
     // conversation's time may go backwards.
     let starts_import = before.last_seq == Seq(0) && after.head.imported == Seq(1);
     let monotonic = before.last_at <= after.head.last_at || starts_import;
-    assert!(monotonic || planted::bug(planted::Bug::TimeNotClamped), "time is monotonic");
+    assert!(monotonic, "time is monotonic");
     match &applied.writes.message {
         Some(message) => {
             assert_eq!(after.head.last_seq, before.last_seq.next(), "seqs have no gaps");
@@ -85,11 +85,7 @@ pub(super) fn assert_transition(
             );
             assert_eq!(message.chain, after.head.chain, "the head has the message's chain value");
             assert_eq!(message.at, after.head.last_at, "the head has the message's time");
-            let extended = before.chain != after.head.chain;
-            assert!(
-                extended || planted::bug(planted::Bug::ChainNotExtended),
-                "a message extends the chain"
-            );
+            assert_ne!(before.chain, after.head.chain, "a message extends the chain");
         }
         None => {
             assert!(applied.writes.dedup.is_none(), "only messages have send dedup records");

@@ -101,19 +101,7 @@ fn check_send(
     command: &SendMessage,
     prefetched: &PrefetchedRows,
 ) -> Result<OrderNumber, Outcome> {
-    if !planted::bug(planted::Bug::MembershipNotChecked) {
-        conversation.check_member(&command.sender).map_err(Outcome::Refused)?;
-    }
-    // In a managed group, a system message needs no permission. The backend can thus send one even
-    // if it has forbidden the members to post.
-    let is_notice = command.body.system && conversation.head.is_managed();
-    if conversation.is_member(&command.sender)
-        && !is_notice
-        && !planted::bug(planted::Bug::ChannelMemberPosts)
-    {
-        let required = Permissions::to_send(&command.body);
-        conversation.authorize(&command.sender, required).map_err(Outcome::Refused)?;
-    }
+    check_sender(conversation, command).map_err(Outcome::Refused)?;
     if command.receiver.is_some()
         && command.receiver.as_ref() != conversation.peer_of(&command.sender)
     {
@@ -147,10 +135,23 @@ fn check_send(
     Ok(order)
 }
 
+/// Checks that the sender is a member, and has the permissions that the message needs.
+fn check_sender(conversation: &Conversation, command: &SendMessage) -> Result<(), Refusal> {
+    let SendMessage { sender, body, .. } = command;
+    planted::bug!(MembershipNotChecked if !conversation.is_member(sender) => return Ok(()));
+    conversation.check_member(sender)?;
+    // In a managed group, a system message needs no permission. The backend can thus send one even
+    // if it has forbidden the members to post.
+    if body.system && conversation.head.is_managed() {
+        return Ok(());
+    }
+    planted::bug!(ChannelMemberPosts => return Ok(()));
+    conversation.authorize(sender, Permissions::to_send(body))
+}
+
 fn check_predecessor(last: Fingerprint, command: &SendMessage) -> Result<(), Refusal> {
-    let predecessor =
-        command.predecessor.filter(|_| !planted::bug(planted::Bug::PredecessorIgnored));
-    match predecessor {
+    planted::bug!(PredecessorIgnored => return Ok(()));
+    match command.predecessor {
         Some(predecessor) if predecessor != last => Err(Refusal::WrongPredecessor { last: last.0 }),
         _ => Ok(()),
     }
@@ -292,11 +293,7 @@ pub(super) fn accept(
         device: command.device,
         order,
         message_id: command.message_id,
-        at: if planted::bug(planted::Bug::TimeNotClamped) {
-            at
-        } else {
-            at.max(conversation.head.last_at)
-        },
+        at: at.max(conversation.head.last_at),
         body: command.body,
         chain: conversation.head.chain,
         erased: None,
@@ -307,12 +304,8 @@ pub(super) fn accept(
         message.body.mentions.retain(|user| conversation.is_member(user));
     }
     let digest = message.body.digest();
-    if conversation.head.last_seq == Seq(0) || !planted::bug(planted::Bug::ChainNotExtended) {
-        message.chain = conversation
-            .head
-            .chain
-            .extend_with_digest(&message, &digest.salted(&message.body.salt));
-    }
+    let salted = digest.salted(&message.body.salt);
+    message.chain = conversation.head.chain.extend_with_digest(&message, &salted);
     conversation.head.last_seq = message.seq;
     conversation.head.last_at = message.at;
     conversation.head.chain = message.chain;

@@ -106,11 +106,11 @@ pub(super) fn update_summary(
     let Some(entry) = user.conversations.get(&id) else {
         return refused(Refusal::NoSuchConversation);
     };
-    let is_outdated = match update.entry_version {
-        Some(_) if planted::bug(planted::Bug::OutdatedSummaryAccepted) => false,
+    let mut is_outdated = match update.entry_version {
         Some(version) => version != entry.version,
         None => entry.summary.is_some_and(|stored| stored.round > update.summary.round),
     };
+    planted::bug!(OutdatedSummaryAccepted if update.entry_version.is_some() => is_outdated = false);
     if is_outdated || update.joined < entry.joined {
         return refused(Refusal::NotAllowed);
     }
@@ -119,9 +119,7 @@ pub(super) fn update_summary(
     };
     let mut behind: BTreeSet<DeviceId> =
         user.devices.iter().filter(is_behind).map(|(device, _)| *device).collect();
-    if planted::bug(planted::Bug::BacklogNotListed) {
-        behind.clear();
-    }
+    planted::bug!(BacklogNotListed => behind.clear());
     let event = (!behind.is_empty()).then_some(UserEvent::BacklogListed { conversation: id });
     let confirming = update.cursors.iter().filter(|(_, (_, change))| *change > ChangeNumber(0));
     user.list.confirms_changes.extend(confirming.map(|(device, _)| *device));
@@ -154,8 +152,8 @@ pub(super) fn wake(
     id: ConversationId,
     wake: WakeId,
 ) -> UserApplyResult {
-    let entry = user.conversations.get(&id).filter(|entry| entry.last_wake != wake);
-    let Some(entry) = entry.filter(|_| !planted::bug(planted::Bug::EntryNotWoken)) else {
+    planted::bug!(EntryNotWoken => return no_op(at));
+    let Some(entry) = user.conversations.get(&id).filter(|entry| entry.last_wake != wake) else {
         return no_op(at);
     };
     // A device may have connected after the conversation changed, but before this wake arrived. If

@@ -1,10 +1,9 @@
 //! Planted bugs: deliberate faults that the checkers must catch before they are trusted, as in
 //! mutation testing.
 //!
-//! A crate calls `planted::bug(Bug::X)` at the line where the fault is injected. Without the
-//! `planted` feature this is a constant `false`, and the faulty branch is compiled out. With it,
-//! the one bug named by the environment variable [`ENV_VAR`], or passed to `activate`, is active
-//! in the whole process.
+//! A crate injects a fault with one [`bug!`] statement, which a reader can skip. Without the
+//! `planted` feature, the statement is compiled out. With it, the one bug named by the environment
+//! variable [`ENV_VAR`], or passed to `activate`, is active in the whole process.
 //!
 //! Builds with the feature are for tests only. This crate only lists the bugs and does not depend
 //! on the crates that contain them.
@@ -15,6 +14,29 @@ pub const ENV_VAR: &str = "SYNOD_PLANTED";
 mod table;
 
 pub use table::{BUGS, Bug, BugInfo};
+
+/// Plants a bug: runs the action after `=>` if the named [`Bug`] is active and the optional
+/// condition holds. The action may return, continue a loop or change a variable.
+///
+/// ```
+/// fn check_member(is_member: bool) -> Result<(), &'static str> {
+///     planted::bug!(MembershipNotChecked => return Ok(()));
+///     if is_member { Ok(()) } else { Err("not a member") }
+/// }
+/// assert!(check_member(false).is_err());
+/// ```
+///
+/// The code around the statement must be right without it. So put no rule into the action, and
+/// weaken no assertion for a bug. If an assertion would stop the bug before a checker sees it,
+/// plant the bug after that assertion.
+#[macro_export]
+macro_rules! bug {
+    ($bug:ident $(if $condition:expr)? => $action:expr) => {
+        if $crate::bug($crate::Bug::$bug) $(&& $condition)? {
+            $action;
+        }
+    };
+}
 
 /// Returns whether a bug is active, which it never is without the `planted` feature.
 #[cfg(not(feature = "planted"))]
@@ -47,7 +69,7 @@ mod tests {
     #[test]
     fn no_bug_is_active_without_the_feature() {
         // Evaluated at compile time, which shows that the faulty branches are compiled out.
-        const { assert!(!bug(Bug::AckBeforeFsync)) }
+        const { bug!(AckBeforeFsync => panic!("the bug is active")) }
     }
 
     #[cfg(feature = "planted")]

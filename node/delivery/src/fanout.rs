@@ -157,9 +157,8 @@ impl Fanout {
                 for user in added {
                     self.registry.post(user, &Hint::MembershipChanged(*conversation));
                 }
-                for user in
-                    removed.iter().filter(|_| !planted::bug(planted::Bug::FanoutToRemovedMember))
-                {
+                for user in removed {
+                    planted::bug!(FanoutToRemovedMember => continue);
                     self.registry.remove_member(*conversation, user);
                 }
             }
@@ -204,11 +203,12 @@ impl Fanout {
             UserEvent::Deleted { .. } => {
                 self.registry.end_user_sessions(user, ProblemCode::SessionEnded)
             }
-            UserEvent::RemovedFromList { .. }
-                if planted::bug(planted::Bug::FanoutToRemovedMember) => {}
             UserEvent::AddedToList { conversation, .. }
-            | UserEvent::BacklogListed { conversation }
-            | UserEvent::RemovedFromList { conversation } => {
+            | UserEvent::BacklogListed { conversation } => {
+                self.registry.post(user, &Hint::MembershipChanged(*conversation));
+            }
+            UserEvent::RemovedFromList { conversation } => {
+                planted::bug!(FanoutToRemovedMember => return);
                 self.registry.post(user, &Hint::MembershipChanged(*conversation));
             }
             UserEvent::FlagsChanged(flags) => {

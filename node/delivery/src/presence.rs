@@ -137,16 +137,17 @@ impl Presence {
     /// # Errors
     /// If the user is offline and no replica of their shard can be read.
     pub async fn status(&self, user: &UserId) -> Result<PresenceStatus, Problem> {
-        let online = planted::bug(planted::Bug::AlwaysOnline) || self.is_online(user).await;
-        if online {
-            return Ok(PresenceStatus { online, last_seen: Some(self.clock.now()) });
+        let online_now = || PresenceStatus { online: true, last_seen: Some(self.clock.now()) };
+        planted::bug!(AlwaysOnline => return Ok(online_now()));
+        if self.is_online(user).await {
+            return Ok(online_now());
         }
         // Wait for a read barrier first, to see a recent disconnect that another node recorded. If
         // there is no quorum, a stale read from any replica is good enough.
         let _ = timeout(CATCH_UP_TIMEOUT, self.shards.router().read_barrier(user.slot())).await;
         let account = self.shards.user(user).await?;
         let last_seen = account.map(|account| account.last_seen).filter(|at| *at > Timestamp(0));
-        Ok(PresenceStatus { online, last_seen })
+        Ok(PresenceStatus { online: false, last_seen })
     }
 
     /// Records that the device is connected to this node, unless its last-seen time was just

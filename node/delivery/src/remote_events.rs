@@ -109,9 +109,8 @@ impl RemoteEvents {
         let (waiter, released) = oneshot::channel();
         self.0.requests.lock().subscribers.push((user_slot, Arc::new(waiter)));
         self.0.requested.notify_one();
-        if !planted::bug(planted::Bug::ReadBeforeSubscribe) {
-            let _ = released.await;
-        }
+        planted::bug!(ReadBeforeSubscribe => return);
+        let _ = released.await;
     }
 
     /// Immediately tells the sources of some shards about newly connected users. A source is the

@@ -396,7 +396,8 @@ impl DeliveryTracker {
         if seq < state.next {
             return HintAction::Nothing;
         }
-        let gap = seq > state.next && !planted::bug(planted::Bug::HintWithoutGapCheck);
+        let mut gap = seq > state.next;
+        planted::bug!(HintWithoutGapCheck => gap = false);
         if gap || !self.caught_up || !state.trusts_hints {
             self.queue_read(id);
             return HintAction::Nothing;

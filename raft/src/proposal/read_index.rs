@@ -122,9 +122,7 @@ impl Replica {
     /// Waits for a round that starts after `since`. Returns immediately if such a round has already
     /// succeeded.
     pub(crate) async fn catch_up_with(self: &Arc<Self>, since: Moment) -> Result<(), ReadError> {
-        if planted::bug(planted::Bug::ReadIndexSkipped) {
-            return Ok(());
-        }
+        planted::bug!(ReadIndexSkipped => return Ok(()));
         let (reply, confirmed) = oneshot::channel();
         {
             let mut state = self.read_rounds.state.lock();
@@ -168,11 +166,7 @@ impl Replica {
         if !self.has_live_quorum() {
             return Err(ReadError::Unavailable);
         }
-        if planted::bug(planted::Bug::ReadIndexWithoutQuorum)
-            && let Some(at) = self.state_machine.state().position
-        {
-            return Ok(at);
-        }
+        planted::bug!(ReadIndexWithoutQuorum => if let Some(at) = self.state_machine.state().position { return Ok(at) });
         // Ask openraft only for the log id to read at, and let it answer from its leader lease. The
         // read does not rely on that lease, because the code below confirms the leadership with a
         // quorum. openraft could do that confirmation itself, but it allows only one heartbeat in

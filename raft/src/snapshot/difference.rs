@@ -288,10 +288,10 @@ impl DifferenceSender {
     async fn differing(&self, leaves: Vec<Leaf>, rows: &Checkpoint) -> Result<Vec<Leaf>, Error> {
         let ranges = leaves.iter().map(|leaf| summary_to_wire(&leaf.keys, leaf.summary)).collect();
         let positions = self.differing_positions(ranges).await?;
-        let leaves = (0..).zip(leaves).filter(|(position, _)| positions.contains(position));
-        let skipped = usize::from(planted::bug(planted::Bug::DifferingRangeNotSent));
+        let mut leaves = (0..).zip(leaves).filter(|(position, _)| positions.contains(position));
+        planted::bug!(DifferingRangeNotSent => leaves.next());
         let (mut readable, lost): (Vec<Leaf>, Vec<Leaf>) =
-            leaves.map(|(_, leaf)| leaf).skip(skipped).partition(|leaf| leaf.rows.is_some());
+            leaves.map(|(_, leaf)| leaf).partition(|leaf| leaf.rows.is_some());
         // `lost` holds the differing leaves whose rows this replica has lost. If both replicas are
         // at the same log index, the receiver has missed no change to those rows and keeps its own
         // copy of them. Otherwise, try to find the rows that the receiver lacks.

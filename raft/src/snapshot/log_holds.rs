@@ -84,7 +84,8 @@ impl LogHolds {
 impl Replica {
     /// Returns the first index that must not be purged, or `u64::MAX` if nothing is held.
     pub(crate) fn first_held_index(&self) -> u64 {
-        if self.log.holds.0.lock().is_empty() || planted::bug(planted::Bug::SnapshotLogNotHeld) {
+        planted::bug!(SnapshotLogNotHeld => return u64::MAX);
+        if self.log.holds.0.lock().is_empty() {
             return u64::MAX;
         }
         let (mut replicated, log_end) = {

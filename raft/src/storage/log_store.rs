@@ -371,9 +371,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        if planted::bug(planted::Bug::VoteNotSaved) {
-            return Ok(());
-        }
+        planted::bug!(VoteNotSaved => return Ok(()));
         // Write a vote in an election twice, in two separate journal batches. After a crash, the
         // journal's recovery may truncate the last batch. If that batch held the only copy of the
         // vote, no peer could tell this replica which candidate it voted for. A committed vote only

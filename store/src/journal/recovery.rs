@@ -369,10 +369,9 @@ impl RecoveryReader {
                     return Err(StoreError::corrupt(name, offset as u64, detail));
                 }
                 Err(ScanStop::End) => {
-                    let later = scan.find_later_batch(offset);
-                    if let Some(later) =
-                        later.filter(|_| !planted::bug(planted::Bug::CorruptionAsTornTail))
-                    {
+                    let mut later = scan.find_later_batch(offset);
+                    planted::bug!(CorruptionAsTornTail => later = None);
+                    if let Some(later) = later {
                         let detail = format!(
                             "a batch is corrupt although a later one, at byte {later}, is valid"
                         );
@@ -488,9 +487,7 @@ fn resync_tail(
     reader: &RecoveryReader,
     writer: &JournalWriter,
 ) -> Result<(), StoreError> {
-    if planted::bug(planted::Bug::RecoveryWithoutFsync) {
-        return Ok(());
-    }
+    planted::bug!(RecoveryWithoutFsync => return Ok(()));
     let tail = reader.last_batch_location;
     for segment in reader.segments.iter().filter(|segment| segment.number >= tail.segment) {
         let name = segment_name(segment.number);

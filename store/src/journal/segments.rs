@@ -363,10 +363,10 @@ impl SegmentSet {
         file.write_at(&header.encode(), 0).map_err(io_error)?;
         file.sync_data().map_err(io_error)?;
         self.disk.rename(temp, &name).map_err(io_error)?;
-        if !planted::bug(planted::Bug::SegmentWithoutDirSync) {
-            self.disk.sync_dir().map_err(io_error)?;
-        }
-        Ok(Segment { number, file, salt: header.salt(), capacity })
+        let segment = Segment { number, file, salt: header.salt(), capacity };
+        planted::bug!(SegmentWithoutDirSync => return Ok(segment));
+        self.disk.sync_dir().map_err(io_error)?;
+        Ok(segment)
     }
 
     /// Renames a corrupt segment to keep it for diagnosis, and deletes the previously quarantined

@@ -151,12 +151,15 @@ impl JournalWriter {
         );
         file.write_at(bytes, self.offset)
             .map_err(|error| StoreError::io_during("write", name(), &error))?;
-        let synced =
-            if planted::bug(planted::Bug::AckBeforeFsync) { Ok(()) } else { file.sync_data() };
-        let synced = if planted::bug(planted::Bug::FailedFsyncIgnored) { Ok(()) } else { synced };
-        synced.map_err(|error| StoreError::io_during("sync", name(), &error))?;
+        self.sync_active().map_err(|error| StoreError::io_during("sync", name(), &error))?;
         self.offset += bytes.len() as u64;
         Ok(())
+    }
+
+    fn sync_active(&self) -> std::io::Result<()> {
+        planted::bug!(AckBeforeFsync => return Ok(()));
+        planted::bug!(FailedFsyncIgnored => return self.active.file.sync_data().or(Ok(())));
+        self.active.file.sync_data()
     }
 
     /// Seals the active segment and switches to the next. The next segment is durable before the

@@ -302,9 +302,7 @@ impl Tree {
     ) -> Result<Vec<Row>, StoreError> {
         let manifest = self.current();
         let mut lost = manifest.lost_in(&range);
-        if planted::bug(planted::Bug::LostRangeReadable) {
-            lost.clear();
-        }
+        planted::bug!(LostRangeReadable => lost.clear());
         let lost = if direction == Direction::Ascending { lost.first() } else { lost.last() };
         match (lost, direction) {
             (Some(lost), Direction::Ascending) => range.end = lost.start.clone(),

@@ -58,9 +58,8 @@ pub(super) struct StartPlan {
 /// of its move. A group that is still being split off has the same placement as its parent.
 pub(super) fn is_placed(config: &ClusterConfig, group: GroupId, node: NodeId) -> bool {
     let group = config.pending_split_into(group).map_or(group, |(parent, _)| parent);
-    let is_voter = config.replicas(group).contains(&node)
-        && !planted::bug(planted::Bug::ReplicaDeletedWithoutProof);
-    is_voter || config.target_voters(group).contains(&node)
+    planted::bug!(ReplicaDeletedWithoutProof => return config.target_voters(group).contains(&node));
+    config.replicas(group).contains(&node) || config.target_voters(group).contains(&node)
 }
 
 /// Reads the shards that have applied state or a committed snapshot installation.
@@ -149,9 +148,10 @@ impl Inventory {
             // its log never starts at index 0.
             let initial = config.initial_slots(group).filter(|_| plan.mode != StartMode::Split);
             if let Some(initial) = initial.filter(|initial| *initial != plan.slots) {
-                let can_replay =
+                let mut can_replay =
                     log.has_entries() && log.purged.is_none() && is_free(&taken, &initial);
-                if can_replay || planted::bug(planted::Bug::ReplicaClaimsInitialSlots) {
+                planted::bug!(ReplicaClaimsInitialSlots => can_replay = true);
+                if can_replay {
                     // Replay the log instead of waiting for a snapshot. A power loss can leave
                     // every replica without state, and then no replica could send a snapshot.
                     plan.slots = initial;

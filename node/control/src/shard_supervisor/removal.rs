@@ -164,9 +164,10 @@ impl ShardSupervisor {
     /// Waits until this node's removal from the group is proven, and returns the log position that
     /// proves it.
     async fn wait_for_proof(&self, id: GroupId) -> Position {
+        planted::bug!(RemovedReplicaKept => return std::future::pending().await);
         let mut config_watch = self.membership.meta.watch_config();
         loop {
-            if !self.has_moved_away(id) || planted::bug(planted::Bug::RemovedReplicaKept) {
+            if !self.has_moved_away(id) {
                 if config_watch.changed().await.is_err() {
                     // The process is stopping.
                     return std::future::pending().await;
@@ -181,9 +182,7 @@ impl ShardSupervisor {
     }
 
     async fn request_proof(&self, id: GroupId) -> Option<Position> {
-        if planted::bug(planted::Bug::ReplicaDeletedWithoutProof) {
-            return self.raft.log_summary(id).last;
-        }
+        planted::bug!(ReplicaDeletedWithoutProof => return self.raft.log_summary(id).last);
         self.membership.meta.read_barrier().await.ok()?;
         let config = self.membership.meta.config();
         if !is_placed_elsewhere(&config, id, self.membership.node) {

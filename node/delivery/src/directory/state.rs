@@ -402,18 +402,15 @@ impl DirectoryState {
     fn open(&mut self, node: NodeId) {
         let Some(link) = self.links.get_mut(&node).filter(|link| !link.is_open) else { return };
         link.is_open = true;
-        let forgets = planted::bug(planted::Bug::SessionsNotRegisteredAgain) && link.generation > 1;
         for slot in &self.slots {
-            if !slot.connected.is_empty()
-                && slot.current_and_former_homes().any(|it| it == node)
-                && !forgets
-            {
+            if !slot.connected.is_empty() && slot.current_and_former_homes().any(|it| it == node) {
                 link.queue(|it| &mut it.sessions, slot.connected.keys());
             }
             if slot.chosen_home == Some(node) {
                 link.queue(|it| &mut it.watches, &slot.watched);
             }
         }
+        planted::bug!(SessionsNotRegisteredAgain if link.generation > 1 => link.outgoing.sessions.clear());
         self.choose_homes();
     }
 

@@ -118,7 +118,8 @@ impl HintQueue {
                 state.push_partial(partial, capacity / 2);
             } else if !state.should_drop(self.config.drop_every) && state.hints.len() < capacity {
                 state.hints.push(hint.clone());
-            } else if !planted::bug(planted::Bug::LagNotRecorded) {
+            } else {
+                planted::bug!(LagNotRecorded => return);
                 state.record_dropped(hint);
             }
         });

@@ -103,8 +103,8 @@ impl Topology for ClusterTopology {
         // Replace the polled replica if it has stopped applying entries. Its poll responses do not
         // show that, because they look like those of an idle shard. So use the reports that the
         // nodes send about their replicas.
-        let replacement = self.reports.replacement(group, &candidates);
-        let replacement = replacement.filter(|_| !planted::bug(planted::Bug::StalledSourceKept));
+        let mut replacement = self.reports.replacement(group, &candidates);
+        planted::bug!(StalledSourceKept => replacement = None);
         if let Some(node) = replacement {
             tracing::debug!(%group, %node, "replacing a remote event source that lags");
             self.remote.set_source(group, node);

@@ -293,17 +293,19 @@ impl RemoteEventPoller {
                 self.topology.observe(GroupId(update.group), &progress.slots, progress.index);
             }
         }
-        let predates_a_user = subscription.unsent_users.has_new_user();
-        for ShardUpdate { group, after, progress, is_stale } in updates {
+        let mut predates_a_user = subscription.unsent_users.has_new_user();
+        planted::bug!(ReadBeforeSubscribe => predates_a_user = false);
+        for ShardUpdate { group, after, progress, mut is_stale } in updates {
             let group = GroupId(group);
-            if (is_stale && !planted::bug(planted::Bug::StalledSourceKept)) || progress.is_none() {
+            planted::bug!(StalledSourceKept => is_stale = false);
+            if is_stale || progress.is_none() {
                 self.topology.skip_source(group, node);
             }
             let Some(mut progress) = progress else {
                 subscription.groups.retain(|other| *other != group);
                 continue;
             };
-            if predates_a_user && !planted::bug(planted::Bug::ReadBeforeSubscribe) {
+            if predates_a_user {
                 let already_read = poll.min_indexes.get(&group).copied().unwrap_or(0);
                 subscription.is_urgent |= progress.truncate(already_read);
             }
@@ -336,12 +338,15 @@ impl RemoteEventPoller {
             index = self.topology.min_index(group);
             metrics::counter!("synod_remote_event_gaps_total")
                 .increment(u64::from(after.is_some()));
-            if !planted::bug(planted::Bug::RemoteEventsGapIgnored) {
-                self.sink.on_state_replaced(slots);
-            }
+            self.report_gap(slots);
         }
         let checkpoint = after.max(Some(index));
         self.feed.0.origins.write().insert(group, Origin::Remote { checkpoint });
+    }
+
+    fn report_gap(&self, slots: std::ops::Range<u16>) {
+        planted::bug!(RemoteEventsGapIgnored => return);
+        self.sink.on_state_replaced(slots);
     }
 }
 

@@ -538,8 +538,8 @@ impl Session {
         let (Some(kind), Some(identity)) = (self.deliveries.kind(id), self.identity()) else {
             return;
         };
-        let has_changed = watermarks_moved || !affected.is_empty();
-        if has_changed && !planted::bug(planted::Bug::ReceiptNotSent) {
+        planted::bug!(ReceiptNotSent => return);
+        if watermarks_moved || !affected.is_empty() {
             let user = identity.user.clone();
             let kind = Arc::clone(kind);
             let update = StatusUpdate {

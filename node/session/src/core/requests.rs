@@ -77,7 +77,8 @@ impl Session {
         // A read confirmation also clears the user's "marked as unread" flag. If that flag is set,
         // the command must be proposed even if it moves no cursor.
         let removes_mark = read.is_some() && self.deliveries.marked_unread.contains(&conversation);
-        if (seq <= confirmed && !removes_mark) || planted::bug(planted::Bug::ConfirmNotWritten) {
+        planted::bug!(ConfirmNotWritten => return self.emit_confirmed(tag, conversation, Ok(cursor)));
+        if seq <= confirmed && !removes_mark {
             return self.emit_confirmed(tag, conversation, Ok(cursor));
         }
         let user = identity.user.clone();
@@ -163,6 +164,15 @@ impl Session {
         None
     }
 
+    /// Implements the planted bug `premature_receipt`.
+    fn planted_receipt(&mut self, conversation: ConversationId, seq: Seq) {
+        let read = self.deliveries.watermarks(conversation).read;
+        let mut affected = SeqRanges::default();
+        affected.insert(Seq(seq.0 - 1), seq);
+        let watermarks = Watermarks { delivered: seq, read };
+        self.emit_status(conversation, watermarks, UnreadableRanges::default(), affected);
+    }
+
     fn complete_send(
         &mut self,
         ticket: Ticket,
@@ -175,17 +185,7 @@ impl Session {
         let conversation = pending.conversation;
         let result = commit_or_problem(result).map(|commit| {
             self.deliveries.record_ack(conversation, commit.seq);
-            if planted::bug(planted::Bug::PrematureReceipt) {
-                let read = self.deliveries.watermarks(conversation).read;
-                let mut affected = SeqRanges::default();
-                affected.insert(Seq(commit.seq.0 - 1), commit.seq);
-                self.emit_status(
-                    conversation,
-                    Watermarks { delivered: commit.seq, read },
-                    UnreadableRanges::default(),
-                    affected,
-                );
-            }
+            planted::bug!(PrematureReceipt => self.planted_receipt(conversation, commit.seq));
             let mut watermarks = self.deliveries.watermarks(conversation);
             // With no other members, a message counts as delivered and read at once.
             watermarks.raise(Watermarks { delivered: commit.delivered, read: commit.read });

@@ -375,8 +375,8 @@ impl Driver {
         // connection may have missed events, and has not yet read the affected conversations again.
         // A connection that resumes from the token looks only at what happened after the token's
         // log indexes, so it would never learn of those events.
-        let has_read_all = self.loads_in_flight == 0
-            && (self.unavailable.is_none() || planted::bug(planted::Bug::TokenPassesUnreadEvents));
+        let mut has_read_all = self.loads_in_flight == 0 && self.unavailable.is_none();
+        planted::bug!(TokenPassesUnreadEvents => has_read_all = self.loads_in_flight == 0);
         let unconfirmed = self.session.unconfirmed().filter(|_| has_read_all)?;
         if !self.binary {
             // The client's next connection is sent only the status changes that come after the

@@ -111,13 +111,16 @@ impl Driver {
         // The page includes delivery statuses. Encode it now, so that it reaches the client before
         // any newer statuses that the driver reads later.
         if let Some(output) = self.session.poll_output() {
-            if planted::bug(planted::Bug::RemovalOvertakesRead) {
-                self.drain_mailbox();
-                while let Some(later) = self.session.poll_output() {
-                    self.emit(later);
-                }
-            }
+            planted::bug!(RemovalOvertakesRead => self.planted_overtaking());
             self.emit(output);
+        }
+    }
+
+    /// Implements the planted bug `removal_overtakes_read`.
+    fn planted_overtaking(&mut self) {
+        self.drain_mailbox();
+        while let Some(later) = self.session.poll_output() {
+            self.emit(later);
         }
     }
 

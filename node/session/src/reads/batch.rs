@@ -150,10 +150,11 @@ async fn read_shard<R: ConversationRead>(
         let part = rest[..rest.len().min(BATCH_MAX)].to_vec();
         let batch = ConversationBatch { read: read.clone(), conversations: part };
         let answer = |shard| batch.answer(shard, &context.recent_activity);
-        let outputs = match call(context, &mut recency, &batch, answer).await {
+        let answered = call(context, &mut recency, &batch, answer).await;
+        planted::bug!(RemoteErrorIsFatal => if let Err(problem) = answered { return Err(problem) });
+        let outputs = match answered {
             Ok(outputs) if !outputs.is_empty() => outputs,
             Err(problem) if is_permanent(&problem) => return Err(problem),
-            Err(problem) if planted::bug(planted::Bug::RemoteErrorIsFatal) => return Err(problem),
             Ok(_) | Err(_) => {
                 result.unavailable = rest.iter().map(|(id, _)| id.slot()).collect();
                 break;

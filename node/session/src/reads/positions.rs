@@ -261,18 +261,16 @@ fn position(
     let cursor = replica.cursor(id, identity.device)?;
     let cursor = cursor.unwrap_or_else(|| Cursor::new(identity.user.clone()));
     let is_channel = head.is_channel();
-    let next_change = if is_channel {
+    let mut next_change = if is_channel {
         history::changes_visible_from(&head.kind, &member)
-    } else if planted::bug(planted::Bug::OfflineChangesSkipped) {
-        head.last_change.next()
     } else {
         first_missing_change(replica, id, &head, &member, &cursor, start)?
     };
+    planted::bug!(OfflineChangesSkipped if !is_channel => next_change = head.last_change.next());
     // Delivery to the device starts after the latest of three points: its confirmed cursor, the
     // last message that existed when it signed in, and the last imported message.
-    let received = cursor.delivered.max(start).max(head.imported);
-    let received =
-        if planted::bug(planted::Bug::OfflineMessagesSkipped) { head.last_seq } else { received };
+    let mut received = cursor.delivered.max(start).max(head.imported);
+    planted::bug!(OfflineMessagesSkipped => received = head.last_seq);
     let position = DevicePosition {
         is_encrypted: head.encryption.is_some(),
         kind: Arc::new(head.kind),

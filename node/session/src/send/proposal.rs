@@ -68,17 +68,18 @@ impl SubmittedMessage {
             return Err(Problem::new(ProblemCode::NoSuchMessage, detail));
         }
         let new_direct_peer = receiver.clone();
-        let message = chat::SendMessage {
+        let mut message = chat::SendMessage {
             sender: identity.user.clone(),
             device: identity.device,
             receiver,
-            order: request.order.filter(|_| !planted::bug(planted::Bug::DedupeSkipped)),
+            order: request.order,
             predecessor: request.predecessor,
             message_id: request.message_id,
             body: normalize_asset_uris(request.body),
             // The real epoch is filled in later, once access to the attachments has been granted.
             grant_epoch: GrantEpoch::default(),
         };
+        planted::bug!(DedupeSkipped => message.order = None);
         Ok(Proposal { conversation, command: Command::Send(message), new_direct_peer })
     }
 }

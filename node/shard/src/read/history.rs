@@ -339,7 +339,7 @@ fn load_patches(
     messages: &[Message],
 ) -> Result<BTreeMap<Seq, MessagePatch>, StoreError> {
     let seqs = messages.iter().map(|message| message.seq);
-    let has_patches = has_patches && !planted::bug(planted::Bug::HistoryOmitsEdits);
+    planted::bug!(HistoryOmitsEdits => return Ok(BTreeMap::new()));
     match (seqs.clone().min(), seqs.max()) {
         (Some(from), Some(to)) if has_patches => replica.patches(id, from, to),
         _ => Ok(BTreeMap::new()),

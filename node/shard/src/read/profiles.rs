@@ -319,8 +319,8 @@ impl Profiles {
         let Some(entry) = self.cache.get(user) else { return false };
         let entry = entry.lock();
         entry.profile.as_ref().is_some_and(|(profile, asked_at)| {
-            let is_recent = asked_at.elapsed() <= SESSION_STALENESS_MAX;
-            (is_recent || planted::bug(planted::Bug::ProfileNeverExpires)) && admits(profile)
+            planted::bug!(ProfileNeverExpires => return admits(profile));
+            asked_at.elapsed() <= SESSION_STALENESS_MAX && admits(profile)
         })
     }
 
@@ -350,8 +350,9 @@ impl Profiles {
         if !over_connection {
             return Ok(Box::pin(self.read(user)).await?.hide_read);
         }
-        let cached = self.use_cached(user, |profile| profile.hide_read);
-        match cached.filter(|_| !planted::bug(planted::Bug::ReadSettingNotCached)) {
+        let mut cached = self.use_cached(user, |profile| profile.hide_read);
+        planted::bug!(ReadSettingNotCached => cached = None);
+        match cached {
             Some(hide_read) => Ok(hide_read),
             None => Ok(Box::pin(self.shards.settings(user)).await?.hide_read),
         }

@@ -302,7 +302,9 @@ impl Shards {
             cost::pace().await;
             let since = since.filter(|since| !self.0.router.is_fresh_since(slot, *since));
             let read_barrier = since.is_some();
-            let shard = match self.local_shard(slot).or_else(|| self.planted_replica(slot)) {
+            let mut local = self.local_shard(slot);
+            planted::bug!(UnheldShardReadsEmpty if local.is_none() => local = self.planted_replica(slot));
+            let shard = match local {
                 Some(shard) if !read_barrier => shard,
                 _ => {
                     let encode = || rpc::encode(request);
@@ -385,11 +387,8 @@ impl Shards {
     }
 
     /// Implements a bug that is planted deliberately for testing: it reads any slot from the local
-    /// tables. Returns `None` unless that bug is active.
+    /// tables.
     fn planted_replica(&self, slot: u16) -> Option<LocalShard> {
-        if !planted::bug(planted::Bug::UnheldShardReadsEmpty) {
-            return None;
-        }
         match &self.0.replicas {
             Replicas::Cluster(remote) => remote.local().planted_replica(slot),
             #[cfg(any(test, feature = "testing"))]

@@ -228,8 +228,8 @@ impl RemoteShards {
             self.peers.log_failure("read", group, None);
             return Err(UNAVAILABLE);
         }
-        let is_ignored = planted::bug(planted::Bug::MinIndexIgnored);
-        let min_index = if is_ignored { 0 } else { self.local.min_index(group) };
+        let mut min_index = self.local.min_index(group);
+        planted::bug!(MinIndexIgnored => min_index = 0);
         let header = RequestHeader {
             slot,
             group: group.0,

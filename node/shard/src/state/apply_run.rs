@@ -48,18 +48,14 @@ impl OpenEntry {
     /// Guessing at its meaning would make the replica diverge.
     pub(super) fn decode(entry: CommittedEntry) -> Result<Self, FatalError> {
         let CommittedEntry { position, payload, wants_outcomes, .. } = entry;
-        let is_skipped = planted::bug(planted::Bug::FollowerSkipsEntries)
-            && !wants_outcomes
-            && position.index.is_multiple_of(61);
         let mut decoded = match payload {
-            CommittedPayload::Commands(bytes) if !is_skipped => {
+            CommittedPayload::Commands(bytes) => {
                 proto::decode_entry(bytes).map_err(decode_failure)?
             }
             _ => Default::default(),
         };
-        if !wants_outcomes && planted::bug(planted::Bug::FollowerAppliesBackwards) {
-            decoded.commands.reverse();
-        }
+        planted::bug!(FollowerSkipsEntries if !wants_outcomes && position.index.is_multiple_of(61) => decoded.commands.clear());
+        planted::bug!(FollowerAppliesBackwards if !wants_outcomes => decoded.commands.reverse());
         Ok(Self {
             index: position.index,
             at: Timestamp(decoded.at_ms),

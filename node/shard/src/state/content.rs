@@ -85,9 +85,9 @@ impl ContentWriter<'_> {
         self.pending.put_change(&StoredChange::new(Change::clone(change), text_source));
         let Some(seq) = change.kind.seq() else { return Ok(()) };
         let is_deletion = written.erased_message.is_some();
+        planted::bug!(EditNotStored if !is_deletion => return Ok(()));
         if let Some(before) = prefetched.patch()
             && let Some(mut after) = written.patch.clone()
-            && (is_deletion || !planted::bug(planted::Bug::EditNotStored))
         {
             if let ChangeKind::Reacted { .. } = change.kind {
                 let replaced = before.reactions.get(&change.by);

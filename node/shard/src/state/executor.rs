@@ -314,12 +314,12 @@ impl CommandExecutor {
                 pending.put_usage(id, user, state.usage.get(user));
             }
         }
-        let skip_invalidation = planted::bug(planted::Bug::FanoutToRemovedMember);
         let renamed =
             |recorded: &ChangeWriteSet| matches!(recorded.change.kind, ChangeKind::Renamed { .. });
-        let audience_changed = !applied.writes.members.is_empty()
+        let mut audience_changed = !applied.writes.members.is_empty()
             || applied.writes.change.as_deref().is_some_and(renamed);
-        if audience_changed && !skip_invalidation {
+        planted::bug!(FanoutToRemovedMember => audience_changed = false);
+        if audience_changed {
             cached.audience = None;
         }
         pending.record_visibility(id, &applied.writes, dormancy::private_to(&applied));
@@ -336,9 +336,9 @@ impl CommandExecutor {
             let creation = members_before.is_none().then_some(origin);
             record_group_indexes(head, &applied.writes, creation, pending);
         }
-        if !planted::bug(planted::Bug::OutboxNotDrained) {
-            pending.enqueue_outbox(self.group, &mut self.counters, &applied.outbox);
-        }
+        let mut outbox = applied.outbox.as_slice();
+        planted::bug!(OutboxNotDrained => outbox = &[]);
+        pending.enqueue_outbox(self.group, &mut self.counters, outbox);
         let (group, outbox) = (self.group, &mut self.counters);
         let dormancy = Dormancy { tables, pending, group, outbox, id, cached, at };
         dormancy.record_command(&applied, members_before.is_none())?;

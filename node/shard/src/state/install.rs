@@ -94,8 +94,8 @@ impl<'a> SnapshotInstaller<'a> {
                     "snapshot contains a row that does not belong to this shard: {key:?}"
                 )));
             }
+            planted::bug!(DedupeNotInSnapshot if keys::decode_message_ref(&key).is_ok() => continue);
             match keys::parse(&key) {
-                Ok(Key::MessageRef(..)) if planted::bug(planted::Bug::DedupeNotInSnapshot) => {}
                 Ok(Key::Message(..)) if is_initial => writer.put(key, value),
                 _ => writer.put(keys::staging(self.group, &key), value),
             }
@@ -209,16 +209,13 @@ impl<'a> SnapshotInstaller<'a> {
             // ranges to replace.
             owned.remove(0);
         }
-        let replaced = match self.staged_ranges()? {
-            Some(staged) if planted::bug(planted::Bug::RepairKeepsRows) => {
-                intersections(&intersections(&staged, &owned), &lost)
-            }
+        let mut staged = self.staged_ranges()?;
+        planted::bug!(RepairKeepsRows => staged = staged.map(|it| intersections(&it, &lost)));
+        let replaced = match staged {
             Some(staged) => intersections(&staged, &owned),
             None => owned,
         };
-        if !planted::bug(planted::Bug::PartialSnapshotInstall) {
-            self.move_messages()?;
-        }
+        self.move_messages()?;
         self.replace_other_rows(replaced.iter().flat_map(|range| range.without(&lost)).collect())?;
         for range in intersections(&replaced, &lost) {
             let mut staged = self.staged_rows_in(&range);
@@ -228,6 +225,7 @@ impl<'a> SnapshotInstaller<'a> {
     }
 
     fn move_messages(&self) -> Result<(), FatalError> {
+        planted::bug!(PartialSnapshotInstall => return Ok(()));
         let mut staged = self.staged_rows();
         let mut writer = BatchWriter::new(self.tables);
         while let Some((key, value)) = staged.next()? {

@@ -273,11 +273,9 @@ impl PendingBatch {
         self.message_bytes +=
             (key.len() + value.len() + dedup_key.len() + dedup_value.len()) as u64;
         self.encoded.put(key, value);
+        planted::bug!(DedupeSkipped => self.uncached_rows.remove(&dedup_key));
         let replaced = self.uncached_rows.insert(dedup_key, Some(dedup_value));
-        assert!(
-            replaced.is_none() || planted::bug(planted::Bug::DedupeSkipped),
-            "a message id has one deduplication record"
-        );
+        assert!(replaced.is_none(), "a message id has one deduplication record");
         for asset in put_message.body.assets() {
             self.encoded.put(
                 keys::attachment(put_message.conversation, asset, put_message.seq),
@@ -309,15 +307,13 @@ impl PendingBatch {
         if let Some(record) = record_change.dedup {
             let key = dedup_key.expect("a change of a message has a deduplication key");
             let value = row::encode_change_ref(&record.into());
+            planted::bug!(ChangeRepeated => self.uncached_rows.remove(&key));
             let replaced = self.uncached_rows.insert(key, Some(value));
-            assert!(
-                replaced.is_none() || planted::bug(planted::Bug::ChangeRepeated),
-                "a change id has one deduplication record"
-            );
+            assert!(replaced.is_none(), "a change id has one deduplication record");
         }
         let Some(seq) = record_change.change.kind.seq() else { return };
+        planted::bug!(DeletedContentRetained => return);
         let erased = record_change.erased_message.clone();
-        let erased = erased.filter(|_| !planted::bug(planted::Bug::DeletedContentRetained));
         self.erased.extend(erased.map(|message| ((id, seq), message)));
     }
 

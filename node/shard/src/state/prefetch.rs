@@ -71,7 +71,7 @@ fn for_send(
     let mut prefetched = PrefetchedRows::default();
     // The deduplication record need not be read for a device that has never sent to this
     // conversation, because it cannot have used the message id.
-    let may_have_sent = state.is_some_and(|state| {
+    let mut may_have_sent = state.is_some_and(|state| {
         // A device that is not in `sender_states` may still have sent messages, in two cases.
         // First, the device's session may have ended. That removes its sender state, but its
         // message ids stay used. Second, the conversation may be a channel, which can keep the
@@ -80,8 +80,9 @@ fn for_send(
             || state.member_histories.contains_key(&message.sender)
             || state.head.is_channel()
     });
+    planted::bug!(DedupeSkipped => may_have_sent = false);
     let mut prior_seq = None;
-    if may_have_sent && !planted::bug(planted::Bug::DedupeSkipped) {
+    if may_have_sent {
         match read_current_row(tables, pending, &key, row::decode_message_ref)? {
             Some(MessageRef::Stored(seq)) => prior_seq = Some(seq),
             Some(MessageRef::Expired { seq, at, order }) => {
@@ -105,7 +106,7 @@ fn for_change(
     change: &ChangeMessage,
 ) -> Result<PrefetchResult, FatalError> {
     let key = keys::change_ref(id, &change.change_id, change.device);
-    let record = match read_current_row(tables, pending, &key, row::decode_change_ref)? {
+    let mut record = match read_current_row(tables, pending, &key, row::decode_change_ref)? {
         Some(ChangeRef::Edit(record)) => Some(record),
         Some(ChangeRef::Other(number)) => {
             let prior = read_change(tables, pending, id, number)?.change;
@@ -113,7 +114,7 @@ fn for_change(
         }
         None => None,
     };
-    let record = record.filter(|_| !planted::bug(planted::Bug::ChangeRepeated));
+    planted::bug!(ChangeRepeated => record = None);
     let prefetched = PrefetchedRows { prior_change: record, ..PrefetchedRows::default() };
     Ok(PrefetchResult { prefetched, dedup_key: Some(key), prior_seq: None })
 }

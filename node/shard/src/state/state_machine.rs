@@ -217,6 +217,13 @@ impl ShardStateMachine {
         OpenEntry::decode(entry).map(Some)
     }
 
+    /// Implements the planted bug `applied_index_before_rows`.
+    fn planted_early_index(&self, state: Bytes) -> Result<(), FatalError> {
+        let mut separate = store::tables::Batch::new();
+        separate.put(keys::applied(self.group), state);
+        Ok(self.tables.write(separate)?)
+    }
+
     /// Writes the batch atomically, then publishes its events.
     fn persist(&mut self, mut pending: PendingBatch) -> Result<(), FatalError> {
         let touched = pending.touched_conversations();
@@ -229,11 +236,7 @@ impl ShardStateMachine {
             self.executor.feed,
             Some(&slots),
         );
-        if planted::bug(planted::Bug::AppliedIndexBeforeRows) {
-            let mut separate = store::tables::Batch::new();
-            separate.put(keys::applied(self.group), state.clone());
-            self.tables.write(separate)?;
-        }
+        planted::bug!(AppliedIndexBeforeRows => self.planted_early_index(state.clone())?);
         batch.put(keys::applied(self.group), state);
         for split in &pending.splits {
             batch.put(keys::applied(split.to), split.encode_applied_row());
@@ -323,9 +326,7 @@ impl StateMachine for ShardStateMachine {
     fn flusher(&self) -> FlushFn {
         let tables = Arc::clone(&self.tables);
         Arc::new(move || {
-            if planted::bug(planted::Bug::StateNotFlushed) {
-                return Ok(());
-            }
+            planted::bug!(StateNotFlushed => return Ok(()));
             Ok(tables.flush()?)
         })
     }

@@ -154,9 +154,7 @@ pub(super) async fn next_events(
 /// its parent's events from before the split have been taken.
 fn has_passed_split(streams: &[ShardStream<'_>], child: &ShardFeed, query: &PageQuery<'_>) -> bool {
     let Some((parent, split_after)) = child.bounds.parent else { return true };
-    if planted::bug(planted::Bug::FeedOmitsNewShards) {
-        return false;
-    }
+    planted::bug!(FeedOmitsNewShards => return false);
     match streams.iter().find(|stream| stream.feed.group == parent) {
         Some(stream) => stream.is_unblocked && stream.position >= split_after,
         // The parent is missing from `feeds`, so use its position in the cursor.

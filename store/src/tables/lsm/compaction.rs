@@ -196,9 +196,7 @@ fn copy_live_entries(
         if find_newest(&mut newer, entry.key, hash)?.is_some() {
             continue;
         }
-        if entry.value.is_none() && planted::bug(planted::Bug::MergeDropsTombstones) {
-            continue;
-        }
+        planted::bug!(MergeDropsTombstones if entry.value.is_none() => continue);
         if entry.value.is_some() || is_kept_for_readers(storage, manifest, entry) {
             output.add(entry, hash)?;
         } else if find_newest(&mut older, entry.key, hash)?.is_some() {

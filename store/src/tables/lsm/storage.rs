@@ -289,9 +289,7 @@ impl Storage {
         let file = self.disk.create(name).map_err(|error| self.io_error("create", name, &error))?;
         file.write_at(contents, 0).map_err(|error| self.io_error("write", name, &error))?;
         metrics::counter!("synod_tables_written_bytes_total").increment(contents.len() as u64);
-        if planted::bug(planted::Bug::TableFileNotSynced) && parse_file_name(name).is_some() {
-            return Ok(());
-        }
+        planted::bug!(TableFileNotSynced if parse_file_name(name).is_some() => return Ok(()));
         file.sync_data().map_err(|error| self.io_error("sync", name, &error))
     }
 

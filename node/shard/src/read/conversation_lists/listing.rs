@@ -380,9 +380,7 @@ impl ConversationLists {
         if is_complete && !is_blocked {
             page.token.version = window.changes_end.unwrap_or(window.head.version);
         }
-        if planted::bug(planted::Bug::ListTokenSkipsChanges) {
-            page.token.version = window.head.version;
-        }
+        planted::bug!(ListTokenSkipsChanges => page.token.version = window.head.version);
         page.has_more_changes = !is_blocked && (!is_complete || window.changes_end.is_some());
         Ok(last_live)
     }

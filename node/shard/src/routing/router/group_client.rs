@@ -109,12 +109,10 @@ impl Submission {
                     record_failure(target.group, Some(node));
                     return Err(RouteError::DiskFull { node });
                 }
-                Err(ProposeError::Unknown)
-                    if planted::bug(planted::Bug::UnknownOutcomeAsFailure) =>
-                {
-                    return Err(UNAVAILABLE);
+                Err(ProposeError::Unknown) => {
+                    planted::bug!(UnknownOutcomeAsFailure => return Err(UNAVAILABLE));
+                    return Err(failed(RouteError::Unknown));
                 }
-                Err(ProposeError::Unknown) => return Err(failed(RouteError::Unknown)),
                 // The replica that has stopped is on another node. The group is about to elect a
                 // new leader, so wait for that leader and retry.
                 Err(ProposeError::Stopped) if target.leader != Some(self.client.node) => None,

@@ -97,9 +97,7 @@ impl OrderTicket {
     /// Returns whether the command may be submitted to `leader` now. If this returns `true`, the
     /// caller must submit the command. Otherwise `waker` is woken when the caller should try again.
     pub(super) fn try_start(&self, leader: LeaderTerm, waker: &Waker) -> bool {
-        if planted::bug(planted::Bug::RetryIgnoresOrder) {
-            return true;
-        }
+        planted::bug!(RetryIgnoresOrder => return true);
         let mut state = self.order.0.lock();
         let is_confirmed = state.confirmed_leaders.get(&leader.group) == Some(&leader);
         let queue = state.queues.entry(self.slot).or_default();
