@@ -229,7 +229,7 @@ pub enum MessageOp {
     Delete,
     /// Sets the user's reaction; an empty string removes it.
     React(String),
-    /// Pins the message for all members, or with `false` unpins it. Needs feature level 3.
+    /// Pins the message for all members, or with `false` unpins it.
     Pin(bool),
 }
 
@@ -254,9 +254,6 @@ pub struct MessageEdit {
     pub text: Option<String>,
     /// The other fields.
     pub metadata: MetadataEdit,
-    /// If set, the text and the given fields are stored and charged to the quota even if the edit
-    /// does not change them. Set only in log entries written by version 0.1.
-    pub stores_unchanged: bool,
 }
 
 impl MessageEdit {

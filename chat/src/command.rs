@@ -125,13 +125,6 @@ pub enum Command {
         /// The time at which the message was originally sent. It must not be earlier than the time
         /// of the previous message.
         sent_at: Timestamp,
-        /// Selects the behavior of version 0.1, and is set in log entries written by that version.
-        ///
-        /// Normally, only the rows of owners and admins are part of a channel's in-memory state,
-        /// and any other sender gets a separate [`ChannelAuthor`] row. If this flag is set, an
-        /// import into a channel keeps the sender's rows in the in-memory state too. The exception
-        /// is a sender whose author row already records a post: that sender keeps the author row.
-        keeps_sender_loaded: bool,
     },
     /// Adds an imported reaction to the conversation's last message, which must itself be imported.
     ImportReaction {
@@ -142,8 +135,7 @@ pub enum Command {
     },
     /// Edits, deletes, pins or reacts to a message.
     Change(ChangeMessage),
-    /// Deletes the history for one member only; the other members still see it. Needs feature level
-    /// 3.
+    /// Deletes the history for one member only; the other members still see it.
     ClearHistory {
         /// The requesting member.
         user: UserId,
@@ -151,7 +143,7 @@ pub enum Command {
         up_to: Seq,
     },
     /// Sets or removes a member's "marked as unread" flag on the conversation. The flag is private
-    /// to that member. Needs feature level 3.
+    /// to that member.
     MarkUnread {
         /// The requesting member.
         user: UserId,
@@ -267,8 +259,7 @@ impl Command {
     }
 }
 
-/// New values for the settings of a group. `None` leaves a setting unchanged. Any other value needs
-/// feature level 3.
+/// New values for the settings of a group. `None` leaves a setting unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupSettings {
     /// What the members may do. Only the backend sets it, and only in a managed group.
@@ -398,9 +389,8 @@ pub enum CleanupCommand {
         user: UserId,
         /// The message reacted to.
         seq: Seq,
-        /// The number of the change that recorded the reaction. It is used only for validation:
-        /// version 0.1 refused a number outside the change log, and replaying that version's
-        /// commands must give the same state.
+        /// The number of the change that recorded the reaction. The command is refused if the
+        /// change log has no such number.
         change: ChangeNumber,
     },
     /// Closes a direct conversation for good, because one of its users was deleted.
@@ -409,8 +399,7 @@ pub enum CleanupCommand {
         user: UserId,
     },
     /// Permanently deletes a direct conversation, in the same way that
-    /// [`Command::DeleteGroup`](crate::Command::DeleteGroup) deletes a group. Needs feature level
-    /// 2.
+    /// [`Command::DeleteGroup`](crate::Command::DeleteGroup) deletes a group.
     DeleteDirect,
     /// Removes a user from a channel, even if the channel then has no owner. Issued when the user
     /// was deleted, or has blocked the user who added them.

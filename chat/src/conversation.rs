@@ -4,7 +4,7 @@
 mod admission;
 mod blocks;
 mod change_log;
-mod changes;
+pub(crate) mod changes;
 mod channel;
 mod channel_authors;
 mod cleanup;
@@ -13,11 +13,12 @@ mod encryption;
 mod import;
 mod invariants;
 mod membership;
+mod migration;
 mod permissions;
 mod pins;
 mod planted_bugs;
 mod private;
-mod result;
+pub(crate) mod result;
 mod retention;
 mod send;
 mod succession;
@@ -161,7 +162,7 @@ fn dispatch(
         Command::ImportReaction { user, reaction } => if_exists(state, |conversation| {
             import::import_reaction(conversation, id, &user, reaction, prefetched)
         }),
-        Command::Import { message, sent_at, .. } => {
+        Command::Import { message, sent_at } => {
             import::import(state, id, message, sent_at, prefetched)
         }
         Command::Change(change) => if_exists(state, |conversation| {
@@ -201,7 +202,7 @@ fn dispatch(
 }
 
 /// Runs `apply` on the conversation, or refuses the command if there is none.
-fn if_exists(
+pub(crate) fn if_exists(
     state: &mut Option<Conversation>,
     apply: impl FnOnce(&mut Conversation) -> ApplyResult,
 ) -> ApplyResult {

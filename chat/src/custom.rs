@@ -68,8 +68,8 @@ impl CustomData {
         Ok(custom)
     }
 
-    /// Like [`Self::parse`], but allows the reserved key, because rows and log entries written by
-    /// version 0.1 may contain it.
+    /// Like [`Self::parse`], but allows the reserved key, because stored rows and log entries
+    /// may contain it.
     ///
     /// # Errors
     /// If `text` is not a JSON object within the limits.

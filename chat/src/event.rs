@@ -199,8 +199,7 @@ pub enum OutboxOp {
         conversation: ConversationId,
         /// The peer or group that the conversation is with.
         to: ListTarget,
-        /// Who added the user to the conversation, if the user did not ask for it. Below feature
-        /// level 3, the shard drops this field.
+        /// Who added the user to the conversation, if the user did not ask for it.
         adder: Option<Adder>,
     },
     /// Updates the user's block list.

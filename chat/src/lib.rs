@@ -24,7 +24,8 @@
 //!
 //! Size limits are in `size.rs`, channels in `conversation/channel.rs`, storage accounting in
 //! `conversation/usage.rs`, and account deletion in `user/cleanup.rs`. `key_backup.rs` stores
-//! opaque entries, which the clients encrypt and restore.
+//! opaque entries, which the clients encrypt and restore. The modules called `migration` hold the
+//! rules that only the data of earlier releases needs.
 //!
 //! # Invariants
 //!
@@ -61,6 +62,7 @@ mod installation;
 mod key_backup;
 pub mod limits;
 mod message;
+pub mod migration;
 mod mls;
 mod name;
 mod number;

@@ -148,8 +148,7 @@ pub const UNREAD_MAX: u64 = 1000;
 /// Maximum number of conversations in a sign-in command. For each of them, the command gives the
 /// seq at which the new device starts.
 ///
-/// In version 0.1, the command listed all of the user's conversations. This value is the most
-/// conversations that a user's list could hold in that version.
+/// Replicas check this limit when they apply a stored log, so it must never be lowered.
 pub const START_SEQS_MAX: usize = 11_000;
 
 /// The period over which the limits on unsolicited conversations are counted: one day, in

@@ -74,10 +74,9 @@ pub struct Body {
     /// The mentioned users. A stored message has only those who were members when it was accepted.
     pub mentions: BTreeSet<UserId>,
     /// Whether the message mentions every member, as `@all` does. Edits cannot change this flag.
-    /// Needs feature level 3.
     #[serde(default)]
     pub mention_all: bool,
-    /// A preview of a link in the text. Edits cannot change the preview. Needs feature level 3.
+    /// A preview of a link in the text. Edits cannot change the preview.
     #[serde(default)]
     pub link_preview: Option<Box<LinkPreview>>,
     /// The application's own data.

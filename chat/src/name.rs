@@ -32,7 +32,7 @@ pub struct NameClaim {
 /// No origin is recorded in these cases:
 /// - The id was generated.
 /// - The backend created the group, other than by an import.
-/// - The group was created below feature level 2.
+/// - The command that created the group named no origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupOrigin {
     /// A user chose the id. History must not be imported into such a group, because the history may

@@ -288,7 +288,7 @@ pub enum PushCommand {
         /// It equals `after` if no new notification was sent. That happens when the server has only
         /// corrected the alerts or the badge that the phone shows.
         up_to: u64,
-        /// Replaces the registration's `display`. Needs feature level 2.
+        /// Replaces the registration's `display`.
         display: Option<PushDisplay>,
     },
     /// Turns the oldest outstanding notification into a dead letter.

@@ -9,6 +9,7 @@ mod account;
 mod block_list;
 mod cleanup;
 mod conversation_list;
+mod migration;
 mod profile;
 mod push;
 mod result;
@@ -16,14 +17,14 @@ mod session;
 mod undated_tokens;
 
 use crate::command::{AccountUpdate, UserCommand};
-use crate::event::{UserApplyResult, UserEvent, UserWriteSet};
+use crate::event::{UserApplyResult, UserWriteSet};
 use crate::number::Timestamp;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::{AccountOrigin, AccountState, Device, User};
 use account::{
     change_password, create, hide_presence, mark_seen, open_password_session, sign_out, suspend,
 };
-use result::{accepted, no_op, refused};
+use result::{no_op, refused};
 use session::{
     NO_REFRESH_TOKEN, admit_device, end_session, open_session, refresh_session, set_key_package,
 };
@@ -105,9 +106,11 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
             refresh_session(user, at, *device, old, new)
         }
         UserCommand::EndSession { device } => end_session(user, at, *device),
+        UserCommand::AddToList { conversation, to, joined, is_unsolicited: true, adder: None } => {
+            migration::replay_addition(user, at, *conversation, to, *joined)
+        }
         UserCommand::AddToList { conversation, to, joined, is_unsolicited, adder } => {
-            let is_repeated = adder.is_some() && user.conversations.contains_key(conversation);
-            if *is_unsolicited && !is_repeated {
+            if *is_unsolicited && !user.conversations.contains_key(conversation) {
                 user.list.count_unsolicited(at, to, *adder);
             }
             conversation_list::add(user, at, *conversation, to, *joined, *adder)
@@ -118,9 +121,12 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         UserCommand::WakeEntry { conversation, wake } => {
             conversation_list::wake(user, at, *conversation, *wake)
         }
-        UserCommand::UpdateSummary { conversation, update } => {
-            conversation_list::update_summary(user, at, *conversation, update)
-        }
+        UserCommand::UpdateSummary { conversation, update } => match update.entry_version {
+            Some(version) => {
+                conversation_list::update_summary(user, at, *conversation, version, update)
+            }
+            None => migration::replay_summary(user, at, *conversation, update),
+        },
         UserCommand::RemoveFromList { conversation, left } => {
             conversation_list::remove(user, at, *conversation, *left)
         }
@@ -137,12 +143,7 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
             conversation_list::rewind(user, at, *conversation, *last_seq)
         }
         UserCommand::ListBlock { other, entry } => block_list::list_block(user, at, other, *entry),
-        UserCommand::Configure { hide_read } if *hide_read != user.hide_read => {
-            user.hide_read = *hide_read;
-            let writes = UserWriteSet { settings: true, ..UserWriteSet::default() };
-            accepted(at, Some(UserEvent::SettingsChanged), writes)
-        }
-        UserCommand::Configure { .. } => no_op(at),
+        UserCommand::Configure { hide_read } => account::configure(user, at, *hide_read),
         UserCommand::HidePresence { hidden } => hide_presence(user, at, *hidden),
         UserCommand::MarkSeen { at: seen, device } => mark_seen(user, at, *seen, *device),
         UserCommand::ChangePassword { old, new, keep } => {

@@ -94,6 +94,20 @@ impl Channel {
     }
 
     fn run(&mut self, command: Command) -> ApplyResult {
+        self.run_with(apply, command)
+    }
+
+    fn run_with(
+        &mut self,
+        apply: impl Fn(
+            &mut Option<Conversation>,
+            ConversationId,
+            Timestamp,
+            Command,
+            &PrefetchedRows,
+        ) -> ApplyResult,
+        command: Command,
+    ) -> ApplyResult {
         let id = ConversationId::group(&news());
         let rows = self.prefetch(&command);
         let before = self.state.clone();
@@ -406,13 +420,43 @@ fn member_who_posts_adds_nothing_to_the_loaded_state() {
 
 #[test]
 fn import_of_version_0_1_still_adds_its_sender_to_the_loaded_state() {
-    for keeps_sender_loaded in [true, false] {
-        let mut channel = Channel::new(&[]);
-        let Command::Send(message) = post("bob") else { unreachable!() };
-        channel.accept(Command::Import { message, sent_at: Timestamp(1), keeps_sender_loaded });
-        assert_eq!(channel.authors.is_empty(), keeps_sender_loaded);
-        assert_eq!(channel.with_authors().sent_by(&user("bob")), 1);
-    }
+    let import = |name| {
+        let Command::Send(message) = post(name) else { unreachable!() };
+        Command::Import { message, sent_at: Timestamp(1) }
+    };
+    let mut channel = Channel::new(&[]);
+    let writes = channel.run_with(chat::migration::replay, import("bob")).writes;
+    assert!(channel.authors.is_empty() && writes.usage.is_empty());
+    assert_eq!(writes.sender_state, Some(writes.message.expect("stored").device));
+    assert_eq!(channel.conversation().sent_by(&user("bob")), 1);
+
+    // Carol's author row holds only the usage of her reaction, so it is given up.
+    channel.accept(Command::ImportReaction { user: user("carol"), reaction: "+1".to_owned() });
+    let writes = channel.run_with(chat::migration::replay, import("carol")).writes;
+    assert!(writes.channel_authors.is_empty());
+    assert_eq!(writes.usage, [user("carol")].into());
+
+    // Dave's author row records a post, so it stays.
+    channel.accept(import("dave"));
+    channel.run_with(chat::migration::replay, import("dave"));
+    assert_eq!(channel.conversation().sent_by(&user("dave")), 0);
+    assert_eq!(channel.with_authors().sent_by(&user("dave")), 2);
+}
+
+#[test]
+fn edit_of_version_0_1_stores_and_is_charged_for_what_it_does_not_change() {
+    let mut channel = Channel::new(&[]);
+    channel.accept(send("alice", "one", Body { text: "hello".to_owned(), ..Body::default() }));
+    let edit = || change("alice", Seq(1), MessageOp::edit("hello"));
+    let bytes = |channel: &Channel| channel.conversation().usage[&user("alice")].current.bytes;
+    let before = bytes(&channel);
+    let written = channel.accept(edit()).writes.change.expect("stored");
+    assert!(written.keeps_text);
+    assert_eq!(bytes(&channel), before + ROW_OVERHEAD_BYTES);
+    let written = channel.run_with(chat::migration::replay, edit()).writes.change.expect("stored");
+    assert!(!written.keeps_text);
+    assert_eq!(written.patch.expect("patched").text.as_deref(), Some("hello"));
+    assert_eq!(bytes(&channel), before + 2 * ROW_OVERHEAD_BYTES + 5);
 }
 
 proptest! {

@@ -8,6 +8,7 @@ mod asset;
 mod conversation;
 mod feed;
 mod key_backup;
+pub(crate) mod migration;
 mod push;
 mod user;
 
@@ -25,6 +26,8 @@ use crate::{DecodeError, convert, log, row};
 
 pub use asset::{encode_asset_command, encode_raise_grant_epoch, encode_storage_command};
 pub use conversation::encode_conversation_command;
+pub use migration::ActivityStep;
+use migration::OldCommand;
 pub use user::encode_user_command;
 
 /// A command for a shard's state machine.
@@ -57,16 +60,15 @@ pub enum Command {
     /// conversation changes.
     ///
     /// After this command, the entry may be made dormant, which means that it stores a summary of
-    /// the conversation (decision 0105). Needs feature level 3.
+    /// the conversation (decision 0105).
     MarkDormant {
         /// The conversation.
         id: ConversationId,
         /// The owner of the entry.
         member: UserId,
     },
-    /// Declares the conversation's summary in every member's list out of date, or performs one of
-    /// the steps with which version 0.2 distributes such a summary. `ActivityStep` describes the
-    /// steps.
+    /// Declares the conversation's summary in every member's list out of date, or takes another
+    /// [`ActivityStep`].
     SetActivity {
         /// The conversation.
         id: ConversationId,
@@ -130,7 +132,7 @@ pub enum Command {
         unused: Option<UserId>,
     },
     /// Changes which registration holds a push address, if the stored claim is still `expected`.
-    /// See [`chat::replace_push_claim`]. Needs feature level 2.
+    /// See [`chat::replace_push_claim`].
     ReplacePushClaim {
         /// The address, which decides the slot.
         address: chat::PushAddress,
@@ -167,26 +169,13 @@ pub enum Command {
         /// The command to apply.
         command: KeyBackupCommand,
     },
-}
-
-/// What a [`Command::SetActivity`] does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ActivityStep {
-    /// Declares that the summary of the conversation in every member's conversation list is out of
-    /// date.
-    ///
-    /// From feature level 3 on, this wakes all members' list entries. Below that level, it marks
-    /// the conversation as active.
-    Activate,
-    /// Starts a *round* in which the members' lists receive a summary of the conversation. The
-    /// round's number is this command's log index. Only version 0.2 proposes this step.
-    BeginDeactivation,
-    /// Records that the conversation's summary has reached the conversation list of every member.
-    /// The argument is the number of the round that `BeginDeactivation` started.
-    ///
-    /// The step has no effect if the conversation has changed since that round began. Only version
-    /// 0.2 proposes this step.
-    FinishDeactivation(u64),
+    /// A command for a conversation that only occurs in stored logs. No node proposes it.
+    Old {
+        /// The conversation.
+        id: ConversationId,
+        /// The command to replay.
+        command: Box<OldCommand>,
+    },
 }
 
 impl Command {
@@ -197,7 +186,7 @@ impl Command {
             Command::Receipts(receipts) => encode_receipts(receipts),
             Command::Import { id, after, messages } => encode_import(*id, *after, messages),
             Command::MarkDormant { id, member } => encode_mark_dormant(*id, member),
-            Command::SetActivity { id, step } => encode_set_activity(*id, *step),
+            Command::SetActivity { id, step } => migration::encode_set_activity(*id, *step),
             Command::User { user, command } => encode_user_command(user, command),
             Command::Asset { id, command } => encode_asset_command(*id, command),
             Command::Storage { user, asset, command } => {
@@ -219,6 +208,7 @@ impl Command {
             Command::Webhook { id, command } => feed::encode_webhook(*id, command),
             Command::Split { to, slots } => encode_split(*to, slots),
             Command::KeyBackup { user, command } => key_backup::encode(user, command),
+            Command::Old { id, command } => command.encode(*id),
         }
     }
 
@@ -233,6 +223,7 @@ impl Command {
             Command::Import { messages, .. } => {
                 messages.iter().try_for_each(chat::Command::check_size)
             }
+            Command::Old { command, .. } => command.check_size(),
             Command::User { command, .. } => command.check_size(),
             Command::Asset { command, .. } => command.check_size(),
             Command::Report(ReportCommand::Create(report)) => report.check_size(),
@@ -297,7 +288,7 @@ impl Command {
                 entries.values().any(Option::is_some)
             }
             Command::KeyBackup { .. } | Command::ReplacePushClaim { .. } => false,
-            Command::ClaimName { .. } | Command::Import { .. } => true,
+            Command::ClaimName { .. } | Command::Import { .. } | Command::Old { .. } => true,
             Command::TrimFeed { .. } | Command::Webhook { .. } => false,
             Command::RaiseGrantEpoch { .. } | Command::OutboxDone(_) | Command::Split { .. } => {
                 false
@@ -320,26 +311,27 @@ pub fn is_receipts(command: &[u8]) -> bool {
     command.first() == Some(&KEY)
 }
 
-/// Decodes a conversation command that is nested in another command. The outer command permits only
-/// the kinds for which `is_permitted` returns true.
+/// Decodes a conversation command that is nested in another command.
 fn decode_nested(
     field: &'static str,
     bytes: Bytes,
-    is_permitted: impl Fn(&chat::Command) -> bool,
-) -> Result<(ConversationId, chat::Command), DecodeError> {
-    let decoded = log::Command::decode(bytes).map_err(DecodeError::for_field(field))?;
-    if let Some(log::command::Command::Conversation(command)) = decoded.command
-        && let (id, command) = conversation::from_wire(command)?
-        && is_permitted(&command)
-    {
-        return Ok((id, command));
+) -> Result<log::ConversationCommand, DecodeError> {
+    match log::Command::decode(bytes).map_err(DecodeError::for_field(field))?.command {
+        Some(log::command::Command::Conversation(command)) => Ok(command),
+        _ => Err(wrong_kind(field)),
     }
-    Err(DecodeError::new(field, "a command is of the wrong kind".to_owned()))
+}
+
+fn wrong_kind(field: &'static str) -> DecodeError {
+    DecodeError::new(field, "a command is of the wrong kind".to_owned())
 }
 
 fn decode_receipt(bytes: Bytes) -> Result<(ConversationId, chat::Command), DecodeError> {
     use chat::Command::{Confirm, ConfirmInBackground};
-    decode_nested("receipts", bytes, |it| matches!(it, Confirm { .. } | ConfirmInBackground { .. }))
+    match conversation::from_wire(decode_nested("receipts", bytes)?)? {
+        receipt @ (_, Confirm { .. } | ConfirmInBackground { .. }) => Ok(receipt),
+        _ => Err(wrong_kind("receipts")),
+    }
 }
 
 fn encode_import(id: ConversationId, after: chat::Seq, messages: &[chat::Command]) -> Bytes {
@@ -352,44 +344,26 @@ fn encode_import(id: ConversationId, after: chat::Seq, messages: &[chat::Command
 }
 
 fn import_from_wire(import: log::Import) -> Result<Command, DecodeError> {
-    let is_import = |command: &chat::Command| {
-        matches!(command, chat::Command::Import { .. } | chat::Command::ImportReaction { .. })
+    let id = convert::conversation("import.conversation", &import.conversation)?;
+    let after = chat::Seq(import.after);
+    let commands = import.commands.into_iter().map(|bytes| decode_nested("import", bytes));
+    let commands = commands.collect::<Result<Vec<_>, _>>()?;
+    let is_old = migration::is_old_import(&commands);
+    let convert = |command| match conversation::from_wire(command)?.1 {
+        it @ (chat::Command::Import { .. } | chat::Command::ImportReaction { .. }) => Ok(it),
+        _ => Err(wrong_kind("import")),
     };
-    let decode = |bytes| Ok(decode_nested("import", bytes, is_import)?.1);
-    Ok(Command::Import {
-        id: convert::conversation("import.conversation", &import.conversation)?,
-        after: chat::Seq(import.after),
-        messages: import.commands.into_iter().map(decode).collect::<Result<_, DecodeError>>()?,
-    })
+    let messages = commands.into_iter().map(convert).collect::<Result<_, DecodeError>>()?;
+    if is_old {
+        return Ok(Command::Old { id, command: Box::new(OldCommand::Import { after, messages }) });
+    }
+    Ok(Command::Import { id, after, messages })
 }
 
 fn encode_mark_dormant(id: ConversationId, member: &UserId) -> Bytes {
     let conversation = convert::conversation_bytes(id);
     let mark = log::MarkDormant { conversation, member: member.to_string() };
     log::Command { command: Some(log::command::Command::MarkDormant(mark)) }.encode_to_vec().into()
-}
-
-fn encode_set_activity(id: ConversationId, step: ActivityStep) -> Bytes {
-    use log::set_activity::Step;
-    let step = Some(match step {
-        ActivityStep::Activate => Step::Activate(crate::frames::Empty {}),
-        ActivityStep::BeginDeactivation => Step::BeginDeactivation(crate::frames::Empty {}),
-        ActivityStep::FinishDeactivation(round) => Step::FinishDeactivation(round),
-    });
-    let conversation = convert::conversation_bytes(id);
-    let command = log::command::Command::SetActivity(log::SetActivity { conversation, step });
-    log::Command { command: Some(command) }.encode_to_vec().into()
-}
-
-fn set_activity_from_wire(set: &log::SetActivity) -> Result<Command, DecodeError> {
-    use log::set_activity::Step;
-    let step = match set.step.ok_or_else(|| DecodeError::missing("set_activity.step"))? {
-        Step::Activate(_) => ActivityStep::Activate,
-        Step::BeginDeactivation(_) => ActivityStep::BeginDeactivation,
-        Step::FinishDeactivation(round) => ActivityStep::FinishDeactivation(round),
-    };
-    let id = convert::conversation("set_activity.conversation", &set.conversation)?;
-    Ok(Command::SetActivity { id, step })
 }
 
 fn encode_report_command(command: &ReportCommand) -> Bytes {
@@ -441,6 +415,10 @@ fn split_from_wire(split: log::Split) -> Result<Command, DecodeError> {
 pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
     let decoded = log::Command::decode(bytes).map_err(DecodeError::for_field("command"))?;
     match decoded.command.ok_or_else(|| DecodeError::missing("command"))? {
+        log::command::Command::Conversation(command) if migration::is_old(&command) => {
+            let (id, command) = conversation::from_wire(command)?;
+            Ok(Command::Old { id, command: Box::new(OldCommand::Conversation(command)) })
+        }
         log::command::Command::Conversation(command) => {
             let (id, command) = conversation::from_wire(command)?;
             Ok(Command::Conversation { id, command })
@@ -456,7 +434,10 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
             id: convert::conversation("mark_dormant.conversation", &mark.conversation)?,
             member: convert::user("mark_dormant.member", &mark.member)?,
         }),
-        log::command::Command::SetActivity(set) => set_activity_from_wire(&set),
+        log::command::Command::SetActivity(set) => {
+            let (id, step) = migration::set_activity_from_wire(&set)?;
+            Ok(Command::SetActivity { id, step })
+        }
         log::command::Command::User(command) => {
             let (user, command) = user::from_wire(command)?;
             Ok(Command::User { user, command })

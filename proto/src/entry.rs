@@ -12,8 +12,7 @@ pub fn encode_entry(at_ms: u64, commands: &[Bytes]) -> Bytes {
     encode_entry_with_level(at_ms, 0, commands)
 }
 
-/// Encodes an entry whose commands are to be applied at feature level `level`. Entries record their
-/// level only from level 3 on. At lower levels, the field is 0.
+/// Encodes an entry whose commands are to be applied at feature level `level`. 0 records no level.
 pub fn encode_entry_with_level(at_ms: u64, level: u32, commands: &[Bytes]) -> Bytes {
     let capacity: usize = commands.iter().map(|command| command.len() + 5).sum();
     let mut out = Vec::with_capacity(capacity + 17);

@@ -30,8 +30,8 @@ pub(crate) fn tags_from_wire(
     tags.iter().map(|tag| Tag::parse(tag).map_err(DecodeError::for_field(field))).collect()
 }
 
-/// Converts `settings` to protobuf. Returns `None` if no setting changes, so that such a command is
-/// encoded exactly as in version 0.2.
+/// Converts `settings` to protobuf. Returns `None` if no setting changes, so that the field
+/// is left out.
 pub(crate) fn to_wire(settings: &GroupSettings) -> Option<log::GroupSettings> {
     (*settings != GroupSettings::default()).then(|| log::GroupSettings {
         permissions: settings.permissions.map(Into::into),

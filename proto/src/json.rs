@@ -3,7 +3,7 @@
 //! The reason is `serde_json`'s feature `raw_value`, which axum turns on. With it, the
 //! `Deserialize` of [`Value`] treats the key `$serde_json::private::RawValue` specially: it parses
 //! the string under that key as JSON, and fails if the key has any other value. New custom data may
-//! not contain that key, but data stored by version 0.1 may. This module therefore treats every key
+//! not contain that key, but stored data may. This module therefore treats every key
 //! as an ordinary key. It also limits a document to fewer than 128 levels of nesting.
 //!
 //! A field or a collection item that holds arbitrary JSON must be an [`AnyValue`].

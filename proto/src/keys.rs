@@ -22,6 +22,7 @@
 
 mod encoding;
 mod macros;
+pub(crate) mod migration;
 mod ranges;
 pub mod storage;
 
@@ -36,6 +37,7 @@ use cluster_config::GroupId;
 use crate::DecodeError;
 use encoding::{Field, KeyBuilder, Layout};
 use macros::{decoder, keys, optional, owned};
+pub use migration::activity_range;
 pub use ranges::*;
 
 /// The prefix of rows that belong to no slot. It sorts after all slots.
@@ -65,7 +67,7 @@ keys! {
     /// The members whose conversation list entries must be woken (marked as out of date) when the
     /// conversation next changes.
     ///
-    /// Channels do not have this row, nor do conversations that have not changed since version 0.2.
+    /// Channels do not have this row. If another conversation lacks it, all members count as dormant.
     DormantMembers, dormant_members = [0x10 (id: ConversationId) 0x0a];
     /// What a conversation keeps about a user's ended (signed-out) devices.
     MemberHistory, member_history, decode_member_history = [0x10 (id: ConversationId) 0x07 (user: &UserId)];
@@ -83,8 +85,8 @@ keys! {
     /// part of the state that is loaded with the channel.
     ChannelAuthor, channel_author = [0x10 (id: ConversationId) 0x81 (user: &UserId)];
 
-    /// Version 0.2's marker for a conversation that has changed. That version wrote this row
-    /// instead of waking the members' conversation list entries.
+    /// Marks a conversation that has changed without waking its members' conversation list entries;
+    /// see [`crate::migration::Activity`].
     Activity, activity, decode_activity = [0x14 (id: ConversationId)];
 
     // Messages.

@@ -19,7 +19,7 @@
 //!    reaches the client as a [`Problem`], whose code is the same in every protocol.
 //!
 //! The metadata group (Raft group 0) has its own commands and state ([`cluster`]), and a [`backup`]
-//! holds rows and entries in chunks.
+//! holds rows and entries in chunks. [`migration`] reads what only earlier releases wrote.
 //!
 //! # Changing a format
 //!
@@ -53,6 +53,7 @@ mod group_settings;
 pub mod json;
 pub mod keys;
 pub mod log;
+pub mod migration;
 pub mod mls;
 mod outcome;
 pub mod peer;
@@ -63,7 +64,6 @@ mod status;
 pub mod text;
 pub mod time;
 mod unreadable;
-pub mod version_0_1;
 mod wire;
 
 pub use command::{

@@ -13,6 +13,7 @@ mod group_custom;
 mod group_name;
 mod key_backup;
 mod message;
+pub(crate) mod migration;
 mod moderation;
 mod push;
 mod receipts;
@@ -36,9 +37,9 @@ pub use conversation::{
     encode_member_history, encode_member_progress, encode_retention, encode_sender_state,
 };
 pub use conversation_list::{
-    Activity, decode_activity, decode_dormant_members, decode_list_entry, decode_list_head,
-    decode_unread_block, encode_activity, encode_dormant_members, encode_list_entry,
-    encode_list_head, encode_unread_block, list_entry_rows,
+    decode_dormant_members, decode_list_entry, decode_list_head, decode_unread_block,
+    encode_dormant_members, encode_list_entry, encode_list_head, encode_unread_block,
+    list_entry_rows,
 };
 pub(crate) use conversation_list::{list_start_from_wire, list_start_to_wire};
 pub use feed::{FeedRow, decode_feed, decode_webhooks, encode_feed, encode_webhooks};
@@ -54,6 +55,7 @@ pub use message::{
     MessageRef, decode_chain_checkpoint, decode_message, decode_message_ref,
     encode_chain_checkpoint, encode_message, encode_message_ref,
 };
+pub use migration::{Activity, decode_activity, encode_activity};
 pub use moderation::{
     decode_block_list_entry, decode_blocks, decode_departure, decode_last_report,
     decode_open_reports, decode_report, decode_revoked_invitations, encode_block_list_entry,

@@ -67,7 +67,6 @@ pub enum UserCommand {
     /// [`IssuerName::is_news`] explains when the name changes.
     SetIssuerName(IssuerName),
     /// Records that a client presented an issuer's token that does not state when it was issued.
-    /// Needs feature level 3.
     ///
     /// In the outcome, [`CommitInfo::at`](crate::CommitInfo::at) is the time to treat as the token's time of issue.
     RecordUndatedToken(UndatedToken),
@@ -117,16 +116,13 @@ pub enum UserCommand {
         /// Whether to count the addition in [`ListHead::unsolicited`](crate::ListHead::unsolicited). See `adder` for an
         /// exception.
         is_unsolicited: bool,
-        /// Who added the user, if `is_unsolicited` is set. Needs feature level 3.
+        /// Who added the user, if `is_unsolicited` is set.
         ///
         /// The same addition can reach the list twice: directly from the node that proposed it, and
         /// through the outbox of the conversation's shard. Both commands name the adder, they may
         /// arrive in either order, and one of them may not arrive at all. To count the addition
         /// exactly once, a command with an adder is counted as unsolicited only if it creates the
         /// list entry.
-        ///
-        /// A command without an adder keeps the behavior of version 0.2, in which only the
-        /// proposer's command was counted. It is counted even if the list already has the entry.
         adder: Option<Adder>,
     },
     /// Stores a summary of a conversation in its list entry. The entry becomes dormant: requests
@@ -141,7 +137,7 @@ pub enum UserCommand {
     },
     /// Tells a list entry that its conversation has changed, so the summary stored in the entry is
     /// outdated. The entry becomes live, which means that requests look up the conversation instead
-    /// of using the summary. Needs feature level 3.
+    /// of using the summary.
     WakeEntry {
         /// The conversation.
         conversation: ConversationId,
@@ -173,7 +169,7 @@ pub enum UserCommand {
     SetNotifications {
         /// The conversation.
         conversation: ConversationId,
-        /// The new level. [`NotificationLevel::Mentions`] needs feature level 3.
+        /// The new level.
         level: NotificationLevel,
         /// The conversation's last seq. If the new level allows more notifications than the old
         /// one, they are sent only for messages after this seq.
@@ -223,7 +219,7 @@ pub enum UserCommand {
     MarkSeen {
         /// The time of the activity.
         at: Timestamp,
-        /// The active device; `None` in commands from older nodes.
+        /// The active device, if it is known.
         device: Option<DeviceId>,
     },
     /// Replaces the password and ends all other sessions.
@@ -339,8 +335,8 @@ pub struct AccountUpdate {
 /// devices are missing messages or changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SummaryUpdate {
-    /// The version that the list entry had before this summary was made. `None` in commands from
-    /// version 0.2.
+    /// The version that the list entry had before this summary was made. The proposer must set
+    /// it; see `user/migration.rs` for stored commands without it.
     ///
     /// The proposer first reads this version, and then asks the conversation to wake the entry on
     /// its next change. If the entry has a different version when this update is applied, the

@@ -84,10 +84,8 @@ pub(super) fn apply_op(
     command: &ChangeMessage,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
-    match check(conversation, command, prefetched) {
-        Ok(()) => {}
-        Err(Stop::Decided(outcome)) => return outcome_only(outcome),
-        Err(Stop::Missing(part)) => unreachable!("the caller prefetches the target's {part:?}"),
+    if let Some(outcome) = early_outcome(conversation, command, prefetched) {
+        return outcome_only(outcome);
     }
     let digest = Some(Digest::from_op(command.seq, &command.op));
     let ChangeMessage { by, seq, op, .. } = command;
@@ -95,6 +93,19 @@ pub(super) fn apply_op(
         return pins::set(conversation, id, at, by, *seq, pinned);
     }
     accept(conversation, id, at, CheckedChange { by, seq: *seq, op, digest }, prefetched)
+}
+
+/// Runs the checks of a change. Returns its outcome if it is a duplicate, a conflict or refused.
+pub(crate) fn early_outcome(
+    conversation: &Conversation,
+    command: &ChangeMessage,
+    prefetched: &PrefetchedRows,
+) -> Option<Outcome> {
+    match check(conversation, command, prefetched) {
+        Ok(()) => None,
+        Err(Stop::Decided(outcome)) => Some(outcome),
+        Err(Stop::Missing(part)) => unreachable!("the caller prefetches the target's {part:?}"),
+    }
 }
 
 /// The outcome of deleting message `seq` again after `change` has deleted it.
@@ -229,13 +240,13 @@ fn check_encrypted_op(
 
 /// A change that has passed all checks.
 #[derive(Clone, Copy)]
-pub(super) struct CheckedChange<'a> {
-    pub(super) by: &'a UserId,
-    pub(super) seq: Seq,
-    pub(super) op: &'a MessageOp,
+pub(crate) struct CheckedChange<'a> {
+    pub(crate) by: &'a UserId,
+    pub(crate) seq: Seq,
+    pub(crate) op: &'a MessageOp,
     /// The digest for the change's deduplication record. If it is `None`, no such record is
     /// written.
-    pub(super) digest: Option<Digest>,
+    pub(crate) digest: Option<Digest>,
 }
 
 /// Records a change to a message (the target).
@@ -249,20 +260,16 @@ pub(super) fn accept(
     checked: CheckedChange<'_>,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
-    let CheckedChange { by, seq, op, digest } = checked;
-    let mut patch = prefetched.patch().expect("the caller prefetched the patch").clone();
-    let message = || {
-        let target = prefetched.target.as_ref().filter(|target| target.message.seq == seq);
-        &target.expect("the caller prefetched the right message").message
-    };
+    let CheckedChange { seq, op, .. } = checked;
     let mut keeps_text = false;
     let kind = match op {
         MessageOp::Edit(edit) => {
-            let mut current = message().body.clone();
-            patch.apply_to(&mut current);
-            let metadata = changed_metadata(conversation, edit, &current);
+            let current = current_body(prefetched, seq);
+            let mut metadata = edited_metadata(conversation, edit);
+            metadata.custom.take_if(|custom| *custom == current.custom);
+            metadata.mentions.take_if(|mentions| *mentions == current.mentions);
             let text = edit.text.as_ref().unwrap_or(&current.text);
-            keeps_text = !edit.stores_unchanged && *text == current.text;
+            keeps_text = *text == current.text;
             ChangeKind::Edited { seq, text: Some(text.clone()), metadata }
         }
         MessageOp::Delete => {
@@ -272,6 +279,22 @@ pub(super) fn accept(
         MessageOp::Pin(_) => unreachable!("a pin changes the head, and no patch"),
         MessageOp::React(reaction) => ChangeKind::Reacted { seq, reaction: reaction.clone() },
     };
+    record(conversation, id, at, checked, kind, keeps_text, prefetched)
+}
+
+/// Appends `kind` to the change log and updates the target's patch. For `keeps_text`, see
+/// [`ChangeWriteSet::keeps_text`].
+pub(crate) fn record(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    at: Timestamp,
+    checked: CheckedChange<'_>,
+    kind: ChangeKind,
+    keeps_text: bool,
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    let CheckedChange { by, seq, op, digest } = checked;
+    let mut patch = prefetched.patch().expect("the caller prefetched the patch").clone();
     let change = append_change(conversation, id, at, by, kind);
     let erased_edits = match op {
         MessageOp::Delete => patch.edits.clone(),
@@ -288,7 +311,7 @@ pub(super) fn accept(
     let writes = ChangeWriteSet {
         change: Arc::clone(&change),
         dedup,
-        erased_message: patch.deleted.map(|_| Arc::new(erase(message()))),
+        erased_message: patch.deleted.map(|_| Arc::new(erase(target_message(prefetched, seq)))),
         patch: Some(patch),
         keeps_text,
         erased_edits,
@@ -301,20 +324,23 @@ pub(super) fn accept(
     }
 }
 
-/// Returns the custom data and mentions that must be stored for `edit`. `current` is the message's
-/// content before this edit.
-fn changed_metadata(
-    conversation: &Conversation,
-    edit: &MessageEdit,
-    current: &Body,
-) -> MetadataEdit {
+fn target_message(prefetched: &PrefetchedRows, seq: Seq) -> &Message {
+    let target = prefetched.target.as_ref().filter(|target| target.message.seq == seq);
+    &target.expect("the caller prefetched the right message").message
+}
+
+/// Returns the content of the target message with its earlier edits applied.
+pub(crate) fn current_body(prefetched: &PrefetchedRows, seq: Seq) -> Body {
+    let mut body = target_message(prefetched, seq).body.clone();
+    prefetched.patch().expect("the caller prefetched the patch").apply_to(&mut body);
+    body
+}
+
+/// Returns the custom data and mentions that `edit` sets, without the mentions of non-members.
+pub(crate) fn edited_metadata(conversation: &Conversation, edit: &MessageEdit) -> MetadataEdit {
     let mut metadata = edit.metadata.clone();
     if let Some(mentions) = &mut metadata.mentions {
         mentions.retain(|user| conversation.is_member(user));
-    }
-    if !edit.stores_unchanged {
-        metadata.custom.take_if(|custom| *custom == current.custom);
-        metadata.mentions.take_if(|mentions| *mentions == current.mentions);
     }
     metadata
 }

@@ -79,8 +79,6 @@ fn new_author(command: &Command) -> Option<&UserId> {
 #[derive(Default)]
 pub(super) struct LoadedAuthors {
     users: BTreeSet<UserId>,
-    /// See [`Command::Import`].
-    keeps_sender_loaded: bool,
 }
 
 impl LoadedAuthors {
@@ -95,9 +93,7 @@ impl LoadedAuthors {
             conversation.load_author(user, author.clone());
             users.insert(user.clone());
         }
-        let keeps_sender_loaded =
-            matches!(command, Command::Import { keeps_sender_loaded: true, .. });
-        Self { users, keeps_sender_loaded }
+        Self { users }
     }
 
     /// Runs after a command, and removes the author rows that were loaded for that command from the
@@ -114,9 +110,7 @@ impl LoadedAuthors {
         let has_recomputed_progress = writes.member_history.is_some();
         for user in self.users {
             let stored = prefetched.channel_authors.get(&user);
-            let may_stay = conversation.is_member(&user)
-                || (self.keeps_sender_loaded && writes.message.is_some());
-            if may_stay && !stored.is_some_and(ChannelAuthor::has_posted) {
+            if conversation.is_member(&user) && !stored.is_some_and(ChannelAuthor::has_posted) {
                 // The user's data stays in the conversation. From now on, their usage is saved with
                 // the conversation instead of in an author row.
                 writes.usage.extend(stored.map(|_| user));

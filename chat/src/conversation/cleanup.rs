@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 
 use super::changes::CheckedChange;
 use super::result::{head_info, outcome_only, refused};
-use super::{changes, channel, membership};
+use super::{changes, channel, membership, migration};
 use crate::change::MessageOp;
 use crate::command::{CleanupCommand, PrefetchedRows};
 use crate::event::{ApplyResult, WriteSet};
 use crate::id::{DeviceId, UserId};
-use crate::number::{ChangeNumber, Seq, Timestamp};
+use crate::number::{Seq, Timestamp};
 use crate::outcome::{Outcome, Refusal};
 use crate::slot::ConversationId;
 use crate::state::{Conversation, ConversationKind, Cursor, Progress, SenderState};
@@ -72,12 +72,10 @@ pub(super) fn apply(
         (CleanupCommand::DeleteMessage { seq }, Some(_)) => {
             delete_message(conversation, id, at, seq, prefetched)
         }
-        (CleanupCommand::EraseReaction { change, .. }, Some(_))
-            if change == ChangeNumber(0) || change > conversation.head.last_change =>
-        {
-            refused(Refusal::BeyondEnd { last: Seq(conversation.head.last_change.0) })
-        }
-        (CleanupCommand::EraseReaction { user, seq, .. }, Some(patch)) => {
+        (CleanupCommand::EraseReaction { user, seq, change }, Some(patch)) => {
+            if let Err(refusal) = migration::check_erased_change(&conversation.head, change) {
+                return refused(refusal);
+            }
             // An expiry command earlier in the same batch may have dropped the message's patch, so
             // check that the message has not expired.
             let is_current = seq > conversation.head.expired && patch.reactions.contains_key(&user);

@@ -16,10 +16,7 @@ const FREQUENT_ADDERS_MAX: usize = 8;
 
 /// The version of one user's conversation list: a counter of the list's changes.
 ///
-/// Synod 0.1 had no such counter, and replicas may differ in how much of the log they applied while
-/// running that version. If commands that existed in 0.1 started the counter, the replicas would
-/// disagree on its value. The counter therefore stays at 0 until the list gets its first command of
-/// a newer kind.
+/// The counter stays at 0 until a device signs in, or a summary is stored, woken or discarded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ListVersion(pub u64);
 
@@ -94,19 +91,10 @@ impl ListHead {
         self.unsolicited.groups = self.unsolicited.groups.saturating_sub(count);
     }
 
-    /// Increments the list's version and returns it. Unlike `advance_if_counting`, this also
-    /// increments a version of 0.
+    /// Increments the list's version and returns it.
     pub(crate) fn advance(&mut self) -> ListVersion {
         self.version.0 += 1;
         self.version
-    }
-
-    /// Increments the list's version, unless it is still 0.
-    ///
-    /// The commands that already existed in Synod 0.1 use this function, because they must leave a
-    /// version of 0 unchanged.
-    pub(crate) fn advance_if_counting(&mut self) -> ListVersion {
-        if self.version == ListVersion(0) { self.version } else { self.advance() }
     }
 }
 
@@ -142,7 +130,7 @@ pub enum NotificationLevel {
 
 impl NotificationLevel {
     /// Returns the level that the flags `muted` and `mentions_only` stand for. Rows, commands and
-    /// frames represent a level as these two flags, because version 0.2 had only `muted`.
+    /// frames represent a level as these two flags.
     pub fn from_flags(muted: bool, mentions_only: bool) -> Self {
         match (muted, mentions_only) {
             (true, _) => Self::None,
@@ -427,8 +415,9 @@ impl ListIndex {
 /// The summary of a conversation that is stored in its dormant list entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntrySummary {
-    /// Orders the summaries that version 0.2 wrote: a later summary has a higher number. It is 0 in
-    /// all other summaries.
+    /// Orders the summaries that were stored without an
+    /// [entry version](crate::SummaryUpdate::entry_version): a later one has a higher number. It is
+    /// 0 in all other summaries.
     pub round: u64,
     /// The value of [`Conversation::position_sum`](crate::Conversation::position_sum) when the
     /// summary was made.
@@ -448,7 +437,7 @@ pub struct EntrySummary {
     pub unseen: Seq,
     /// The user's unread messages.
     pub unread: Unread,
-    /// How many of the unread messages mention the user. Version 0.2 did not count mentions.
+    /// How many of the unread messages mention the user.
     #[serde(default)]
     pub mentions: u64,
     /// Whether the conversation is end-to-end encrypted.

@@ -145,7 +145,7 @@ pub struct Device {
     /// Determines where the device starts in the conversations that are not in `start_seqs`; see
     /// [`Self::start_seq`].
     ///
-    /// `None` for a session opened by version 0.1, whose `start_seqs` has every conversation.
+    /// `None` if `start_seqs` has every conversation.
     pub list_start: Option<ListStart>,
     /// The version of the conversation list right after this device signed in; 0 if `list_start` is
     /// `None`.

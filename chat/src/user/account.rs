@@ -50,6 +50,15 @@ pub(super) fn create(
     accepted(at, Some(UserEvent::Created), writes)
 }
 
+pub(super) fn configure(user: &mut User, at: Timestamp, hide_read: bool) -> UserApplyResult {
+    if user.hide_read == hide_read {
+        return no_op(at);
+    }
+    user.hide_read = hide_read;
+    let writes = UserWriteSet { settings: true, ..UserWriteSet::default() };
+    accepted(at, Some(UserEvent::SettingsChanged), writes)
+}
+
 pub(super) fn hide_presence(user: &mut User, at: Timestamp, hidden: bool) -> UserApplyResult {
     if user.hide_presence == hidden {
         return no_op(at);

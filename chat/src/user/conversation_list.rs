@@ -12,6 +12,8 @@
 //! The list has no size limit, so it is never loaded whole. The caller prefetches the entries that
 //! a command [names](crate::UserCommand::list_entries_to_prefetch) into [`User::conversations`].
 
+mod migration;
+
 use std::collections::BTreeSet;
 
 use super::push;
@@ -23,7 +25,7 @@ use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::Refusal;
 use crate::slot::ConversationId;
 use crate::state::{
-    Adder, ConversationListEntry, Device, ListTarget, NotificationLevel, User, WakeId,
+    Adder, ConversationListEntry, Device, ListTarget, ListVersion, NotificationLevel, User, WakeId,
 };
 
 /// Applies `change` to an existing entry, and sets the entry's version to the list's current
@@ -70,7 +72,7 @@ pub(super) fn add(
         entry.joined = joined;
         return accepted(at, None, entry_changed(id));
     }
-    let version = user.list.advance_if_counting();
+    let version = migration::advance_if_counting(&mut user.list);
     let entry = ConversationListEntry::new(to.clone(), at, joined);
     let adder = adder.filter(|_| matches!(to, ListTarget::Group(_)));
     user.conversations.insert(id, ConversationListEntry { version, adder, ..entry });
@@ -89,29 +91,44 @@ pub(super) fn remove(
     let has_left = |entry: &&ConversationListEntry| left == ChangeNumber(0) || entry.joined <= left;
     let Some(entry) = user.conversations.get(&id).filter(has_left) else { return no_op(at) };
     user.list.unread.remove(entry.counted_unread());
-    user.list.advance_if_counting();
+    migration::advance_if_counting(&mut user.list);
     user.conversations.remove(&id);
     let event = UserEvent::RemovedFromList { conversation: id };
     let push = push::forget_conversation(user, id);
     accepted(at, Some(event), UserWriteSet { push, ..entry_changed(id) })
 }
 
-/// Stores a conversation's summary, unless it may be out of date.
+/// Stores a conversation's summary, unless it may be out of date. `entry_version` is the version
+/// that the entry had before the summary was made.
 pub(super) fn update_summary(
     user: &mut User,
     at: Timestamp,
     id: ConversationId,
+    entry_version: ListVersion,
     update: &SummaryUpdate,
 ) -> UserApplyResult {
     let Some(entry) = user.conversations.get(&id) else {
         return refused(Refusal::NoSuchConversation);
     };
-    let mut is_outdated = match update.entry_version {
-        Some(version) => version != entry.version,
-        None => entry.summary.is_some_and(|stored| stored.round > update.summary.round),
-    };
-    planted::bug!(OutdatedSummaryAccepted if update.entry_version.is_some() => is_outdated = false);
-    if is_outdated || update.joined < entry.joined {
+    let mut is_outdated = entry_version != entry.version;
+    planted::bug!(OutdatedSummaryAccepted => is_outdated = false);
+    if is_outdated {
+        return refused(Refusal::NotAllowed);
+    }
+    store_summary(user, at, id, update, false)
+}
+
+/// Stores a summary in an existing entry, unless the user has joined again since it was made. The
+/// entry becomes dormant, unless `is_woken` is set.
+pub(super) fn store_summary(
+    user: &mut User,
+    at: Timestamp,
+    id: ConversationId,
+    update: &SummaryUpdate,
+    is_woken: bool,
+) -> UserApplyResult {
+    let entry = &user.conversations[&id];
+    if update.joined < entry.joined {
         return refused(Refusal::NotAllowed);
     }
     let is_behind = |(device, session): &(&DeviceId, &Device)| {
@@ -128,11 +145,7 @@ pub(super) fn update_summary(
     update_entry(user, id, |entry| {
         entry.summary = Some(update.summary);
         entry.tags.clone_from(&update.tags);
-        // A woken entry ignores its summary, because the conversation has changed. A new summary
-        // normally clears `is_woken`, which makes the entry dormant again. But an update from Synod
-        // 0.2 has no `entry_version`, so its summary may be older than the last wake. Such an
-        // update leaves `is_woken` unchanged.
-        entry.is_woken &= update.entry_version.is_none();
+        entry.is_woken = is_woken;
         entry.joined = update.joined;
         entry.behind = behind;
     });
@@ -202,14 +215,11 @@ pub(super) fn set_notifications(
         Some(before) if before == level => return no_op(at),
         Some(before) => before,
     };
-    user.list.advance_if_counting();
+    migration::advance_if_counting(&mut user.list);
     let entry = update_entry(user, id, |entry| {
         entry.muted = level == NotificationLevel::None;
         entry.mentions_only = level == NotificationLevel::Mentions;
-        // The `Mentions` level needs the number of unread mentions. If the summary was written by
-        // version 0.2, it lacks that number. Wake the entry, so that requests read the conversation
-        // instead of the summary.
-        entry.is_woken |= entry.mentions_only && entry.summary.is_some();
+        migration::wake_to_count_mentions(entry);
     });
     let event = flags_changed(id, entry);
     let mut writes = entry_changed(id);
@@ -239,7 +249,7 @@ pub(super) fn set_flag(
     if pinned == entry.pinned && archived == entry.archived {
         return no_op(at);
     }
-    user.list.advance_if_counting();
+    migration::advance_if_counting(&mut user.list);
     let entry = update_entry(user, id, |entry| {
         entry.pinned = pinned;
         entry.archived = archived;

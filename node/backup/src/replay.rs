@@ -373,6 +373,7 @@ impl ReplayBounds {
             | Command::MarkDormant { .. }
             | Command::SetActivity { .. }
             | Command::Import { .. }
+            | Command::Old { .. }
             | Command::Report(_)
             | Command::RaiseGrantEpoch { .. }
             | Command::TrimFeed { .. }

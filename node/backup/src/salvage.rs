@@ -79,9 +79,11 @@ pub(crate) fn salvage_rows(
 /// replayed deletion would delete the wrong message and leave the right one.
 pub(crate) fn can_replay(gaps: &[RowGap], command: &Command) -> bool {
     match command {
-        Command::Conversation { id, .. } | Command::Import { id, .. } => !gaps
-            .iter()
-            .any(|gap| gap.kind == RowKind::Conversations && gap.slots.contains(&id.slot())),
+        Command::Conversation { id, .. } | Command::Import { id, .. } | Command::Old { id, .. } => {
+            !gaps
+                .iter()
+                .any(|gap| gap.kind == RowKind::Conversations && gap.slots.contains(&id.slot()))
+        }
         // `OutboxDone` refers to outbox items by number, and the numbers shift once any command is
         // left out. So skip it if there is any gap. The items are then delivered again, which is
         // harmless.

@@ -21,10 +21,7 @@ use crate::{DecodeError, change, convert, frames, row, wire};
 pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Bytes {
     let wire = match command {
         Command::Send(send) => return encode_send(id, send, None),
-        Command::Import { message, sent_at, keeps_sender_loaded } => {
-            let import = ImportFields { sent_at: *sent_at, uses_author_row: !keeps_sender_loaded };
-            return encode_send(id, message, Some(import));
-        }
+        Command::Import { message, sent_at } => return encode_send(id, message, Some(*sent_at)),
         Command::ImportReaction { user, reaction } => Wire::ImportReaction(log::ImportReaction {
             user: user.to_string(),
             reaction: reaction.clone(),
@@ -138,14 +135,8 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
     log::Command { command: Some(command) }.encode_to_vec().into()
 }
 
-/// The fields that an imported message has in addition to those of an ordinary send.
-struct ImportFields {
-    sent_at: Timestamp,
-    uses_author_row: bool,
-}
-
-/// Encodes a send or an import.
-fn encode_send(id: ConversationId, send: &SendMessage, import: Option<ImportFields>) -> Bytes {
+/// Encodes a send, or an import of a message that was sent at `sent_at`.
+fn encode_send(id: ConversationId, send: &SendMessage, sent_at: Option<Timestamp>) -> Bytes {
     let write_send = |out: &mut Vec<u8>| {
         wire::string(out, 1, send.sender.as_str());
         wire::fixed64(out, 2, send.device.0);
@@ -162,12 +153,12 @@ fn encode_send(id: ConversationId, send: &SendMessage, import: Option<ImportFiel
     let mut out = Vec::with_capacity(wire::body_capacity(&send.body));
     wire::nested(&mut out, 1, |out| {
         wire::bytes(out, 1, id.as_bytes());
-        match &import {
+        match sent_at {
             None => wire::nested(out, 5, write_send),
-            Some(import) => wire::nested(out, 7, |out| {
+            Some(sent_at) => wire::nested(out, 7, |out| {
                 wire::nested(out, 1, write_send);
-                wire::uint64(out, 2, import.sent_at.0);
-                wire::boolean(out, 3, import.uses_author_row);
+                wire::uint64(out, 2, sent_at.0);
+                wire::boolean(out, 3, true);
             }),
         }
     });
@@ -181,7 +172,7 @@ fn change_message_to_wire(change: &ChangeMessage) -> log::ChangeMessage {
         device: change.device.0,
         change_id: change.change_id.as_str().to_owned(),
         seq: change.seq.0,
-        omits_unchanged: matches!(&change.op, MessageOp::Edit(edit) if !edit.stores_unchanged),
+        omits_unchanged: matches!(&change.op, MessageOp::Edit(_)),
         op: Some(match &change.op {
             MessageOp::Edit(edit) => {
                 match (edit.text.clone(), change::metadata_to_wire(&edit.metadata)) {
@@ -314,7 +305,6 @@ pub(super) fn from_wire(
                 import.message.ok_or_else(|| DecodeError::missing("import.message"))?,
             )?,
             sent_at: Timestamp(import.sent_at_ms),
-            keeps_sender_loaded: !import.uses_author_row,
         },
         Wire::ImportReaction(import) => Command::ImportReaction {
             user: convert::user("import_reaction.user", &import.user)?,
@@ -401,21 +391,16 @@ pub(super) fn from_wire(
 
 fn change_message_from_wire(change: log::ChangeMessage) -> Result<ChangeMessage, DecodeError> {
     use log::change_message::Op as Wire;
-    let stores_unchanged = !change.omits_unchanged;
     Ok(ChangeMessage {
         by: convert::user("change_message.by", &change.by)?,
         device: convert::device("change_message.device", change.device)?,
         change_id: convert::message_id("change_message.change_id", &change.change_id)?,
         seq: Seq(change.seq),
         op: match change.op.ok_or_else(|| DecodeError::missing("change_message.op"))? {
-            Wire::Edit(text) => MessageOp::Edit(MessageEdit {
-                text: Some(text),
-                stores_unchanged,
-                ..MessageEdit::default()
-            }),
+            Wire::Edit(text) => MessageOp::edit(text),
             Wire::EditMetadata(frames::Edited { text, metadata, .. }) => {
                 let metadata = change::metadata_from_wire("change_message.metadata", metadata)?;
-                MessageOp::Edit(MessageEdit { text, metadata, stores_unchanged })
+                MessageOp::Edit(MessageEdit { text, metadata })
             }
             Wire::Delete(_) => MessageOp::Delete,
             Wire::Pin(pinned) => MessageOp::Pin(pinned),

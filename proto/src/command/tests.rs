@@ -136,13 +136,8 @@ fn cleanup_command() -> impl Strategy<Value = chat::CleanupCommand> {
 
 fn message_op() -> impl Strategy<Value = MessageOp> {
     prop_oneof![
-        (proptest::option::of(text(40)), crate::arbitrary::metadata()).prop_map(
-            |(text, metadata)| MessageOp::Edit(chat::MessageEdit {
-                stores_unchanged: metadata.custom.is_some(),
-                text,
-                metadata
-            })
-        ),
+        (proptest::option::of(text(40)), crate::arbitrary::metadata())
+            .prop_map(|(text, metadata)| MessageOp::Edit(chat::MessageEdit { text, metadata })),
         Just(MessageOp::Delete),
         text(8).prop_map(MessageOp::React),
     ]
@@ -388,6 +383,22 @@ fn key_backup_command() -> impl Strategy<Value = KeyBackupCommand> {
     ]
 }
 
+fn old_command() -> impl Strategy<Value = Command> {
+    (conversation(), chat_command(), seq()).prop_map(|(id, command, after)| {
+        let command = match command {
+            chat::Command::Send(message) => {
+                let import = chat::Command::Import { message, sent_at: chat::Timestamp(1) };
+                OldCommand::Import { after, messages: vec![import] }
+            }
+            chat::Command::Change(chat::ChangeMessage { op: MessageOp::Edit(_), .. }) => {
+                OldCommand::Conversation(command)
+            }
+            _ => return Command::Conversation { id, command },
+        };
+        Command::Old { id, command: Box::new(command) }
+    })
+}
+
 fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
         (conversation(), chat_command())
@@ -401,6 +412,7 @@ fn command() -> impl Strategy<Value = Command> {
         (user(), proptest::option::of(user()))
             .prop_map(|(name, unused)| Command::ClaimName { name, unused }),
         moderation_command(),
+        old_command(),
         (user(), key_backup_command())
             .prop_map(|(user, command)| Command::KeyBackup { user, command }),
         any::<u64>().prop_map(Command::OutboxDone),

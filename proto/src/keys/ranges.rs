@@ -119,11 +119,6 @@ pub fn user_state_ranges(user: &UserId) -> [Range<Bytes>; 2] {
     [all.start..list_entry_range(user).start, list_head(user)..all.end]
 }
 
-/// Returns the key range of the markers that version 0.2 wrote for a slot's active conversations.
-pub fn activity_range(slot: u16) -> Range<Bytes> {
-    KeyBuilder::new(Kind::Activity).in_slot(slot).prefix_range()
-}
-
 /// Returns the key range of the rows of those users in `slot` whose id is `from` or sorts after it.
 /// The first row in the range is an account.
 pub fn users_from(slot: u16, from: &str) -> Range<Bytes> {

@@ -7,7 +7,7 @@ use prost::Message as _;
 use crate::{DecodeError, rows};
 
 /// Encodes an entry of the index of groups. The value is the group's origin, which says who chose
-/// its id. Without an origin, the value is empty, as it was in version 0.1.
+/// its id. Without an origin, the value is empty.
 pub fn encode_group_name(origin: Option<GroupOrigin>) -> Bytes {
     rows::GroupName { origin: group_origin_to_wire(origin) }.encode_to_vec().into()
 }

@@ -274,7 +274,7 @@ impl Messages {
             "in an encrypted conversation only the text can change: use `edit`",
         )
         .await?;
-        let edit = MessageEdit { text: update.text, metadata, stores_unchanged: false };
+        let edit = MessageEdit { text: update.text, metadata };
         let id = address.message(seq)?;
         let change = |client: crate::Client| async move {
             client.change_message(id, MessageOp::Edit(edit), &crate::new_message_id()).await

@@ -85,7 +85,7 @@ pub(crate) async fn edit(
         )
         .into());
     }
-    let op = MessageOp::Edit(MessageEdit { text: message_text, metadata, stores_unchanged: false });
+    let op = MessageOp::Edit(MessageEdit { text: message_text, metadata });
     state.change_message(&caller, &id, change_id, op).await
 }
 

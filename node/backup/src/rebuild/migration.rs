@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proto::backup::GroupSection;
 use proto::keys;
-use proto::version_0_1::RowConverter;
+use proto::migration::RowConverter;
 use store::tables::KeyRange;
 
 use super::{BackupReader, RowSink};

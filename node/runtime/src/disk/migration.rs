@@ -3,7 +3,7 @@
 //! The `store` crate can read that version's files, and `proto` can convert its rows. This module
 //! connects the two.
 
-use proto::version_0_1::RowConverter;
+use proto::migration::RowConverter;
 use store::StoreError;
 use store::tables::{Row, RowView};
 

@@ -178,7 +178,9 @@ pub fn list_repairs(
             } => {
                 entries.insert((member, id));
             }
-            proto::Command::Conversation { id, .. } | proto::Command::Import { id, .. } => {
+            proto::Command::Conversation { id, .. }
+            | proto::Command::Import { id, .. }
+            | proto::Command::Old { id, .. } => {
                 changed.insert(id);
             }
             proto::Command::Receipts(receipts) => changed.extend(receipts.iter().map(|it| it.0)),

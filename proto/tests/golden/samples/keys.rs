@@ -124,7 +124,7 @@ pub(super) fn samples() -> Vec<Sample> {
         ),
     ];
     let converted = super::retired("message_ref", Key::MessageRef(id, hash, device), |key| {
-        let mut converter = proto::version_0_1::RowConverter::default();
+        let mut converter = proto::migration::RowConverter::default();
         keys::parse(&converter.convert(key.to_vec().into(), Default::default())?[0].0)
     });
     let current = all.into_iter().map(|(name, key, bytes)| sample(name, key, bytes, keys::parse));

@@ -299,14 +299,7 @@ pub(super) fn samples() -> Vec<Sample> {
         ("send_referring", conversation(with_references)),
         ("send_with_grant_epoch", conversation(with_epoch)),
         ("confirm_hidden", conversation(hidden)),
-        (
-            "change_edit",
-            conversation(change(MessageOp::Edit(chat::MessageEdit {
-                text: Some("Hello!".into()),
-                stores_unchanged: true,
-                ..Default::default()
-            }))),
-        ),
+        ("change_edit", old(conversation(change(MessageOp::edit("Hello!"))))),
         ("change_edit_omitting", conversation(change(MessageOp::edit("Hello!")))),
         ("change_delete", conversation(change(MessageOp::Delete))),
         ("change_react", conversation(change(MessageOp::React("+1".into())))),
@@ -415,6 +408,12 @@ pub(super) fn samples() -> Vec<Sample> {
         sample(name, command, bytes, proto::decode_command)
     });
     commands.chain([entry]).chain(outcomes()).collect()
+}
+
+/// Returns a conversation's command in the form of version 0.1.
+fn old(command: Command) -> Command {
+    let Command::Conversation { id, command } = command else { panic!("not of a conversation") };
+    Command::Old { id, command: Box::new(proto::migration::OldCommand::Conversation(command)) }
 }
 
 fn lists() -> Vec<(&'static str, Command)> {

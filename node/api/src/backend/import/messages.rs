@@ -225,11 +225,7 @@ impl ConversationBatch {
             if let Some(granted) = grants.get(&number) {
                 granted.apply_to(&mut message);
             }
-            messages.push(Command::Import {
-                message,
-                sent_at: line.sent_at,
-                keeps_sender_loaded: false,
-            });
+            messages.push(Command::Import { message, sent_at: line.sent_at });
             for (user, reaction) in line.reactions {
                 messages.push(Command::ImportReaction { user, reaction });
             }

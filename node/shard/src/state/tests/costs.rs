@@ -530,21 +530,24 @@ fn channel_commands_touch_as_many_rows_with_100_000_members_as_with_100() {
 /// users.
 pub(super) fn channel_with_authors(
     authors: u64,
-    keeps_sender_loaded: bool,
+    is_of_0_1: bool,
 ) -> (TestShard, Arc<CountingTables>) {
     let tables = Arc::new(CountingTables::default());
     let mut shard = TestShard::open(tables.clone());
     let import = |number| match send_in_team(&format!("a{number}"), 100 + number, "old") {
         Command::Conversation { command: chat::Command::Send(message), .. } => {
-            chat::Command::Import { message, sent_at: chat::Timestamp(1), keeps_sender_loaded }
+            chat::Command::Import { message, sent_at: chat::Timestamp(1) }
         }
         other => panic!("not a send: {other:?}"),
     };
     let messages = (0..authors).map(import).collect();
-    let outcomes = shard.run(&[
-        create_channel_with(chat::Posting::Members, &["bob"]),
-        Command::Import { id: team(), after: Seq(0), messages },
-    ]);
+    let import = if is_of_0_1 {
+        let command = proto::migration::OldCommand::Import { after: Seq(0), messages };
+        Command::Old { id: team(), command: Box::new(command) }
+    } else {
+        Command::Import { id: team(), after: Seq(0), messages }
+    };
+    let outcomes = shard.run(&[create_channel_with(chat::Posting::Members, &["bob"]), import]);
     assert!(matches!(outcomes[..], [_, Outcome::Accepted(_)]), "{outcomes:?}");
     let shard = shard.reopen();
     tables.take_rows_read();

@@ -97,7 +97,7 @@ fn change_writes_no_field_that_it_leaves_as_it_was() {
         let large = Some(Some(large));
         let edit = |text, custom, mentions| {
             let metadata = MetadataEdit { custom, mentions };
-            MessageOp::Edit(MessageEdit { text, metadata, stores_unchanged: false })
+            MessageOp::Edit(MessageEdit { text, metadata })
         };
         let replace_all = edit(long.clone(), large.clone(), None);
         let empty_custom = edit(None, Some(CustomData::parse("{}").ok()), None);

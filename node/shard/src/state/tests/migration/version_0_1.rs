@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use proto::keys;
-use proto::version_0_1::RowConverter;
+use proto::migration::RowConverter;
 
 use crate::state::tests::costs::channel_with_authors;
 use crate::state::tests::*;
