@@ -12,7 +12,6 @@ const REFUSALS: Record<string, string> = {
   device_not_approved:
     'This device is not approved. Approve it on another device or with the recovery key, or reset your identity.',
   wrong_approval_code: 'None of your devices shows this code. Check it for typing errors.',
-  outdated_device: 'The device with this code is out of date. Update it, and enter its new code.',
   no_identity:
     'This user cannot be verified yet. They need an approved device with a current client.',
   safety_number_changed: 'This is not the current safety number. Compare the current one.',
