@@ -1,1 +1,0 @@
-export{t as EVERYONE,n as excerpt,r as linksIn,i as mentionedIn,a as parseMarkup,o as plainText}from"./markup-DPHjF7tv.js";

@@ -1,0 +1,1 @@
+export{t as EVERYONE,n as excerpt,r as linksIn,i as mentionedIn,a as parseMarkup,o as plainText}from"./markup-DRbmHakF.js";
