@@ -259,6 +259,11 @@ fn assert_opens(name: &str, host: u8) {
 }
 
 #[test]
+fn cluster_of_0_1_opens_with_equal_replicas() {
+    assert_opens("0.1.0", 1);
+}
+
+#[test]
 fn cluster_of_0_2_opens_with_equal_replicas() {
     assert_opens("0.2.0", 2);
 }
