@@ -186,6 +186,16 @@ fn ignore_time_of_empty_entries(response: &mut Value) {
     }
 }
 
+/// Drops the capabilities that feature level 3 adds, since the cluster rises to it when it is opened.
+fn ignore_capabilities_of_level_3(response: &mut Value) {
+    let entries = response.get_mut("conversations").and_then(Value::as_array_mut);
+    for entry in entries.into_iter().flatten() {
+        if let Some(names) = entry.get_mut("capabilities").and_then(Value::as_array_mut) {
+            names.retain(|name| name != "pin" && name != "mention_all");
+        }
+    }
+}
+
 async fn assert_serves(backend: &RestClient, expected: &Expected) {
     for Read { user, path, response } in &expected.reads {
         let user = user.as_deref().expect("a user made the request");
@@ -193,6 +203,8 @@ async fn assert_serves(backend: &RestClient, expected: &Expected) {
         let mut response = response.clone();
         ignore_time_of_empty_entries(&mut actual);
         ignore_time_of_empty_entries(&mut response);
+        ignore_capabilities_of_level_3(&mut actual);
+        ignore_capabilities_of_level_3(&mut response);
         let node = backend.address;
         assert!(
             contains(&actual, &response),
