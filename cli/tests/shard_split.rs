@@ -106,9 +106,13 @@ fn shards_split_under_load_and_a_crash_without_failed_sends() {
 
     // Kill a shard's leader right after requesting a split.
     let (shard, _, _) = owning_shard(&cluster, slot_of(PAIRS - 1));
-    let leader = cluster.run_ok(&["shard", "show", &shard.to_string()])["leader"].clone();
-    let leader =
-        usize::try_from(leader.as_u64().expect("the shard has a leader")).expect("a small number");
+    // The splits above make the cluster move leaderships, and a shard has no leader during that.
+    let mut leader = None;
+    eventually("the shard has a leader", || {
+        leader = cluster.run_ok(&["shard", "show", &shard.to_string()])["leader"].as_u64();
+        leader.is_some()
+    });
+    let leader = usize::try_from(leader.expect("it was found")).expect("a small number");
     let (_, third) = split(&cluster, PAIRS - 1, true);
     cluster.kill(leader);
     load.wait_for_acks(40);
