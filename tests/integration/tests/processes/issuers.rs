@@ -90,12 +90,17 @@ async fn node_reports_ready_only_once_it_accepts_clients() {
     assert!(status.success(), "mkfifo failed: {status}");
     cluster.configure(1, &token_issuer::config("app", "keys", "keys.json"));
     cluster.start_node(1);
-    let readiness = async || {
+    // The node reads the file once it knows its cluster, and before it starts its shards.
+    let is_blocked = async || {
         let response = cluster.operations(1).try_send("GET /readyz", &[], b"").await;
-        response.map(|response| (response.status, response.json()["reasons"].clone()))
+        response.is_some_and(|response| {
+            let reasons = response.json()["reasons"].to_string();
+            response.status == 503
+                && reasons.contains("clients are not served yet")
+                && !reasons.contains("the cluster config is not known yet")
+        })
     };
-    let blocked = Some((503, json!(["clients are not served yet"])));
-    wait_until("only the key file is missing", async || readiness().await == blocked).await;
+    wait_until("the node waits for the key file", is_blocked).await;
     assert!(
         TcpStream::connect(cluster.plain_address(1)).await.is_err(),
         "the node does not listen yet"
